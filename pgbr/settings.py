@@ -317,7 +317,7 @@ PROBLEM_DETECTORS = [
 # The dotted path of a function that returns (id, name) pairs for a user's schedules.
 SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
 # The dotted path of the function that returns the notification events of drops and large changes.
-TRANSACTION_EVENTS = "jobs.repair.incident_events.transaction_events"
+TRANSACTION_EVENTS = "jobs.alarms.incident_events.transaction_events"
 # The dotted path of the function that decides what follows a scheduled backup's transient failure.
 AFTER_TRANSIENT_FAILURE = "schedules.reruns.after_transient_failure"
 # The dotted path of the function that decides whether a job may fail to let waiting sessions continue.

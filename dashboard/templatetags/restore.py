@@ -6,8 +6,8 @@ from django import template
 from django.template.loader import render_to_string
 
 from dashboard.pages.common.base import current_user
+from jobs.alarms.incidents import STOP_WRITERS_FIRST, Incident
 from jobs.models import Database
-from jobs.repair.incidents import STOP_WRITERS_FIRST, Incident
 from jobs.requests.guide.evidence import recent_incidents
 from jobs.requests.guide.proposal import situation_of
 

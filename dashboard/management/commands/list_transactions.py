@@ -16,6 +16,7 @@ from dashboard.management.base import Refused, UserCommand
 from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import format_table, format_time, printable
+from jobs.alarms.incidents import has_columns_again
 from jobs.models import PitrServer
 from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server
@@ -23,7 +24,6 @@ from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Query, list_transactions
 from jobs.pitr.transactions.summary import DEFINITIONS_STAY, REWRITE_REMEDY, VERBS, Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.incidents import has_columns_again
 from jobs.repair.rows.column_names import name_argument
 from jobs.requests.repair import bring_back_options
 from pgbr.crypto.age import parse_private_keys

@@ -8,10 +8,10 @@ from django.core.management.base import CommandParser
 
 from dashboard.management.base import UserCommand
 from dashboard.management.text import printable
+from jobs.alarms.routine import WITH_INSERTS
+from jobs.alarms.routine_rules import mark_routine, remove_rule, rules_of
 from jobs.models import RoutineRule
 from jobs.pitr.servers import find_server
-from jobs.repair.routine import WITH_INSERTS
-from jobs.repair.routine_rules import mark_routine, remove_rule, rules_of
 
 
 class Command(UserCommand):

@@ -14,10 +14,10 @@ from dashboard.management.text import format_elapsed, format_table, format_time,
 from dashboard.monitoring.overview.databases import DatabaseRow, status_label, summarize
 from dashboard.monitoring.overview.state import OverviewState
 from jobs import services
+from jobs.alarms.incidents import STOP_WRITERS_FIRST
 from jobs.health.problems import Problem
 from jobs.health.protection import Protection, protections
 from jobs.models.history import Proof
-from jobs.repair.incidents import STOP_WRITERS_FIRST
 from pgbr.invocation import command
 from pgbr.util.text import iso_time
 

@@ -21,6 +21,7 @@ from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.pages.common.views import USER_ERRORS
 from dashboard.pages.pitr.chart import Event
 from dashboard.pages.pitr.time_form import PointInTimeForm
+from jobs.alarms.incidents import has_columns_again
 from jobs.errors import InvalidValue, ServiceError
 from jobs.models import PitrServer, RecoveryPoint, RestoreJob
 from jobs.models.history import REPAIR, Status
@@ -38,7 +39,6 @@ from jobs.pitr.transactions.summary import (
 )
 from jobs.pitr.wal.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.windows import Chain, is_recoverable
-from jobs.repair.incidents import has_columns_again
 from jobs.repair.rows.repeats import transactions_of
 from jobs.runtime.request_limits import interactive_call
 from pgbr.util.text import pluralize

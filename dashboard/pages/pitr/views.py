@@ -28,6 +28,7 @@ from dashboard.pages.pitr.transactions import (
     notable_transactions,
     transaction_rows,
 )
+from jobs.alarms.routine_rules import mark_routine, remove_rule, rules_of
 from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, PitrServer, RestoreJob
@@ -47,7 +48,6 @@ from jobs.pitr.source import slot
 from jobs.pitr.transactions.search import Query, list_transactions
 from jobs.pitr.wal import upload_interval
 from jobs.pitr.windows import chains_of
-from jobs.repair.routine_rules import mark_routine, remove_rule, rules_of
 from jobs.restore.preflight.finding import Finding
 from jobs.runtime.request_limits import inspection_limit
 from pgbr.util.text import join_first

@@ -17,6 +17,7 @@ from dashboard.pages.common.views import USER_ERRORS
 from dashboard.pages.repair.forms import BACKUP, TIME, Sources
 from dashboard.pages.restore.forms import only_database_id
 from dashboard.pages.restore.source import MAX_ALTERNATIVES, SourceDisplay
+from jobs.alarms.incidents import without_migrations
 from jobs.catalog.backup_queries import good_backups
 from jobs.errors import ServiceError
 from jobs.metadata.sql import sanitize_text
@@ -32,7 +33,6 @@ from jobs.pitr.servers import (
     writable_databases,
 )
 from jobs.pitr.transactions import Transaction, find_transaction
-from jobs.repair.incidents import without_migrations
 from jobs.repair.order import recorded_order
 from jobs.repair.rows.policy import CHOICES
 from jobs.repair.source import NOW, OldState, Period, Source, State, Transactions

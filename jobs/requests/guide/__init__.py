@@ -1,4 +1,4 @@
 """Propose the source and method that lose least, given what happened to a database.
 
-The Restore button's proposals come from `jobs.repair.incidents` and the backups' row counts.
+The Restore button's proposals come from `jobs.alarms.incidents` and the backups' row counts.
 """

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from django.contrib.auth.models import User
 
 from jobs.access.roles import Role, require_role
+from jobs.alarms.incidents import STOP_WRITERS_FIRST
 from jobs.databases.conninfo import server_facts
 from jobs.models import BackupJob, Database, PitrServer
 from jobs.pitr.servers import default_targets, name_on_server, server_for
-from jobs.repair.incidents import STOP_WRITERS_FIRST
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import Proposal, Situation
 from jobs.requests.guide.tables import for_tables

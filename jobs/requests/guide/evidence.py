@@ -10,6 +10,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from jobs.access.roles import visible_to
+from jobs.alarms.incidents import Incident, find_incidents
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.open_alerts import OpenAlerts
 from jobs.databases.conninfo import server_facts
@@ -20,7 +21,6 @@ from jobs.pitr.moved_databases import server_left_by
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.servers import name_on_server, server_covering
 from jobs.pitr.windows import Chain, chains_of, is_recoverable, windows_of
-from jobs.repair.incidents import Incident, find_incidents
 from jobs.requests.guide.counts import (
     LiveCounts,
     Loss,

@@ -9,8 +9,8 @@ from typing import Literal
 
 from django.db.models import TextChoices
 
+from jobs.alarms.incidents import Incident
 from jobs.models import BackupJob, RecoveryPoint
-from jobs.repair.incidents import Incident
 from jobs.repair.source import NOW
 from pgbr.util.text import format_utc
 

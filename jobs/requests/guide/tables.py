@@ -6,18 +6,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import groupby
 
-from jobs.models import BackupJob
-from jobs.models.pitr import PointKind
-from jobs.pitr.points.recovery_points import table_pattern, tables_at
-from jobs.pitr.transactions.summary import Transaction, TransactionId
-from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.incidents import (
+from jobs.alarms.incidents import (
     Incident,
     has_columns_again,
     refilling_transaction,
     without_migrations,
 )
-from jobs.repair.routine import ONE_ACCIDENT
+from jobs.alarms.routine import ONE_ACCIDENT
+from jobs.models import BackupJob
+from jobs.models.pitr import PointKind
+from jobs.pitr.points.recovery_points import table_pattern, tables_at
+from jobs.pitr.transactions.summary import Transaction, TransactionId
+from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.source import NOW
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain

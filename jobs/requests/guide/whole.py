@@ -8,13 +8,13 @@ from datetime import datetime
 
 from django.utils import timezone
 
+from jobs.alarms.incidents import Incident
+from jobs.alarms.routine import ONE_ACCIDENT
 from jobs.models import BackupJob
 from jobs.models.history import Proof
 from jobs.models.pitr import CatalogNames, PointKind
 from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.windows import merged_windows
-from jobs.repair.incidents import Incident
-from jobs.repair.routine import ONE_ACCIDENT
 from jobs.requests.guide.counts import NOTICED_WITHIN, taken_at
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import Proposal, Situation, clock

@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from jobs.alarms.incidents import find_incidents
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.repair.incidents import find_incidents
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.report import RepairReport, TableReport
 from jobs.repair.source import Period, State, Transactions

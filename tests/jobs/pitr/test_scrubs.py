@@ -4,12 +4,12 @@ from datetime import timedelta
 
 import pytest
 
+from jobs.alarms.incident_events import transaction_events
+from jobs.alarms.incidents import find_incidents
 from jobs.databases.registration import register
 from jobs.models import LargeTransaction, NotificationTarget, RestoreJob
 from jobs.models.notification import EventKind
 from jobs.pitr.transactions.naming import Namer
-from jobs.repair.incident_events import transaction_events
-from jobs.repair.incidents import find_incidents
 from jobs.undo import operations
 from schedules import services
 from schedules.refresh.enqueue import enqueue_due_refreshes

@@ -7,10 +7,10 @@ import pytest
 from django.urls import reverse
 
 from jobs import services
+from jobs.alarms.incidents import find_incidents
 from jobs.models import RecoveryPoint
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.pitr.transactions.search import find_transaction
-from jobs.repair.incidents import find_incidents
 from jobs.requests.guide.advice import advise
 from jobs.requests.guide.proposal import Situation
 from tests.dashboard.management.conftest import call as call

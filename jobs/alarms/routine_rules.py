@@ -6,10 +6,10 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from jobs.access.audit import record_action
+from jobs.alarms.incidents import Incident, find_incidents
 from jobs.errors import NotFound, ServiceError
 from jobs.models import PitrServer, RoutineRule
 from jobs.pitr.servers import require_superuser
-from jobs.repair.incidents import Incident, find_incidents
 from pgbr.invocation import command
 
 

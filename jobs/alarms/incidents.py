@@ -10,6 +10,8 @@ from functools import cached_property
 
 from django.db.models import F, Q
 
+from jobs.alarms.incident_sample import sample_points, sample_transactions
+from jobs.alarms.routine import Footprint, add_up_partitions, find_routine
 from jobs.models import RestoreJob
 from jobs.models.history import DRILL, PREVIEW, Status
 from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint, RoutineRule
@@ -19,8 +21,6 @@ from jobs.pitr.servers import server_covering
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.incident_sample import sample_points, sample_transactions
-from jobs.repair.routine import Footprint, add_up_partitions, find_routine
 from jobs.repair.rows.cautions import MIGRATION_TABLES
 from jobs.repair.rows.repeats import period_of, transactions_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

@@ -7,12 +7,12 @@ from datetime import datetime
 from typing import Any
 from uuid import uuid5
 
+from jobs.alarms.incidents import Incident, find_incidents
 from jobs.models import LargeTransaction, NotificationTarget, PitrServer, RecoveryPoint
 from jobs.models.notification import EventKind
 from jobs.notifications.event_routing import Event
 from jobs.notifications.message import Message
 from jobs.pitr.transactions.summary import Transaction
-from jobs.repair.incidents import Incident, find_incidents
 from pgbr.util.text import first_of, format_names
 
 MAX_TABLES = 20
