@@ -23,7 +23,7 @@ from jobs.databases.conninfo import NEEDS_SSH_SERVER, parse_connection, set_conn
 from jobs.errors import Conflict, InvalidValue, ServiceError
 from jobs.models import Database
 from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.postgres.client.connection.tls import validate_pem, without_private_keys
+from pgbr.postgres.client.connection.tls import InvalidClientCertificate, validate_pem, without_private_keys
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.ssh.address import parse_address
 from pgbr.util.ssh.errors import InvalidSshSetting
@@ -197,9 +197,10 @@ class DatabaseChange:
                 self._refuse(name, "An SSH tunnel needs the URL of the database behind it.")
         except CannotDecrypt as error:
             self._refuse(name, f"{error} You can also replace the key." if name == "ssh_key" else str(error))
+        except InvalidClientCertificate as error:
+            self._refuse("client_certificate", str(error))
         except InvalidConninfo as error:
-            is_certificate = str(error).startswith("The client certificate")
-            self._refuse("client_certificate" if is_certificate else name, str(error))
+            self._refuse(name, str(error))
         return ""
 
     def _is_other_ssh_server(self) -> bool:

@@ -27,20 +27,24 @@ COMMON_CA_BUNDLES = (
 )
 
 
+class InvalidClientCertificate(InvalidConninfo):
+    """The client certificate is at fault, and not its key."""
+
+
 def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
     """Validate a CA certificate, client certificate and client key in PEM format.
 
     Raise `InvalidConninfo` for the first invalid one.
     """
-    for text, limit, label in (
-        (ca_pem, MAX_CERTIFICATE_CHARS, "CA certificate"),
-        (cert_pem, MAX_CERTIFICATE_CHARS, "client certificate"),
-        (key_pem, MAX_KEY_CHARS, "client key"),
+    for text, limit, label, error in (
+        (ca_pem, MAX_CERTIFICATE_CHARS, "CA certificate", InvalidConninfo),
+        (cert_pem, MAX_CERTIFICATE_CHARS, "client certificate", InvalidClientCertificate),
+        (key_pem, MAX_KEY_CHARS, "client key", InvalidConninfo),
     ):
         if len(text) > limit:
-            raise InvalidConninfo(f"The {label} is longer than {limit:,} characters.")
+            raise error(f"The {label} is longer than {limit:,} characters.")
     if ca_pem:
-        _load_certificates(ca_pem, "CA certificate")
+        _load_certificates(ca_pem, "CA certificate", InvalidConninfo)
     if bool(cert_pem) != bool(key_pem):
         raise InvalidConninfo("Provide both the client certificate and its private key. Only one was given.")
     if cert_pem:
@@ -52,17 +56,17 @@ def without_private_keys(pem: str) -> str:
     return PRIVATE_KEY.sub("", pem).strip()
 
 
-def _load_certificates(pem: str, label: str) -> list[x509.Certificate]:
+def _load_certificates(pem: str, label: str, error: type[InvalidConninfo]) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(pem.encode())
     except (ValueError, UnsupportedAlgorithm):
-        raise InvalidConninfo(
+        raise error(
             f"The {label} is not in PEM format. It must begin with -----BEGIN CERTIFICATE-----."
         ) from None
 
 
 def _check_pair(cert_pem: str, key_pem: str) -> None:
-    certificate = _load_certificates(cert_pem, "client certificate")[0]
+    certificate = _load_certificates(cert_pem, "client certificate", InvalidClientCertificate)[0]
     try:
         key = serialization.load_pem_private_key(key_pem.encode(), password=None)
     except TypeError:
@@ -77,7 +81,7 @@ def _check_pair(cert_pem: str, key_pem: str) -> None:
     try:
         key_matches = key.public_key() == certificate.public_key()
     except (ValueError, UnsupportedAlgorithm):
-        raise InvalidConninfo("The client certificate's key type is not supported.") from None
+        raise InvalidClientCertificate("The client certificate's key type is not supported.") from None
     if not key_matches:
         raise InvalidConninfo("The client key does not match the client certificate.")
 
