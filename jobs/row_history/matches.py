@@ -189,10 +189,15 @@ class Collector:
         self._wait(CHANGE_BYTES)
 
     def flush(self) -> None:
-        olds, news = [change.old for change in self._changes], [change.new for change in self._changes]
+        olds = [change.old for change in self._changes]
+        news = [change.new for change in self._changes]
         where = self._where.run(olds + news)
-        answers = map(both, map(either, where[: len(olds)], where[len(olds) :]), self._where_new.run(news))
-        for change, answer in zip(self._changes, answers, strict=True):
+        old_matches = where[: len(olds)]
+        new_matches = where[len(olds) :]
+        meets_where_new = self._where_new.run(news)
+        for at, change in enumerate(self._changes):
+            meets_where = either(old_matches[at], new_matches[at])
+            answer = both(meets_where, meets_where_new[at])
             if answer is not False:
                 self._keep(change, answer)
         for xids, commit in self._endings:

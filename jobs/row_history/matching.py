@@ -78,7 +78,7 @@ class RowTest:
         ]
 
     def run(self, rows: Sequence[Row | None]) -> list[bool | None]:
-        """Return whether each row meets all conditions. No row meets any."""
+        """Return whether each row meets all conditions. A missing row, as before an insert, meets none."""
         answers: list[bool | None] = [True] * len(rows)
         for test in self._tests:
             answers = list(map(both, answers, test.run(rows)))

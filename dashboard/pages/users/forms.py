@@ -116,7 +116,10 @@ class InvitationForm(AccountForm):
     def join_team(self, *, by: User) -> None:
         """Make the saved account a member of the chosen team, if there is one."""
         name = self.cleaned_data["team_name"]
-        if team := teams.create(name, by=by) if name else self._teams.get(self.cleaned_data["access"]):
+        team = self._teams.get(self.cleaned_data["access"])
+        if name:
+            team = teams.create(name, by=by)
+        if team:
             teams.set_member(team, self.instance, self.selected_role, by=by)
 
 

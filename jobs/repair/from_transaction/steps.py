@@ -21,9 +21,14 @@ from pgbr.postgres.wal.records import RECORD_HEADER, Segments, oid_and_name, wri
 from pgbr.postgres.wal.transactions import PG_CLASS
 from pgbr.postgres.wal.waldump import UnreadableWal
 
+# pg_waldump prints each record on one line, such as:
+#   rmgr: Heap        len (rec/tot):     59/    59, tx:        741, lsn: 0/01A2B3C8, prev 0/01A2B390,
+#   desc: INSERT off: 7, flags: 0x08, blkref #0: rel 1663/5/16384 blk 2
 # These run for every changed row, and skipping to a single character is the fastest that a pattern can do.
 RECORD = r"\nrmgr: {manager} [^,]*, tx: +({xid}), lsn: ([^,]*)[^d]*desc: {kind}\b(?:{details})?"
-OFFSET, FLAGS, BLOCK = r"[^f]*ff:? (\d+)", r"[^x]*x(..)", r"[^/]*/(?P<file>\d+/\d+) blk (\d+)"
+OFFSET = r"[^f]*ff:? (\d+)"  # "off: 7", or "off 7" before version 16
+FLAGS = r"[^x]*x(..)"  # ", flags: 0x08"
+BLOCK = r"[^/]*/(?P<file>\d+/\d+) blk (\d+)"  # ", blkref #0: rel 1663/5/16384 blk 2"
 # An update's second block is the old page, if that is another one.
 UPDATE = rf"{OFFSET}[^w]*w{OFFSET}{BLOCK}(?:[^#\n]*#1: rel \S+ blk (\d+))?"
 DETAILS = {

@@ -114,7 +114,8 @@ def test_invalid_or_unconfirmed_recovery_requests_are_refused_without_queueing_a
     }
     for arguments, message in refusals.items():
         said = call(*COMMAND, *arguments)
-        assert (said.code, message in said.err) == (2, True), (arguments, said)
+        assert said.code == 2, (arguments, said)
+        assert message in said.err, arguments
     with pytest.raises(Forbidden):
         enqueue.enqueue_recovery(shop.order(now()), by=user)
 
