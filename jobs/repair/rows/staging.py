@@ -25,28 +25,36 @@ Loader = Callable[[int, Part, str], None]
 
 @dataclass
 class Staged:
-    """One table's changes in three temporary tables, which have all its columns and the number `pgbr_n`.
+    """One table's changes, in temporary tables that have its live column names and the number `pgbr_n`.
 
-    `new` has the rows that are to be deleted or updated, as they are expected to be, and `old` has the
-    earlier form of the updated ones. `plan` has a row for each change, in the form that it is to get, with:
+    The changes pass through these phases. An Undo skips the second and the fourth.
 
-    - `pgbr_action`: insert, update, delete or none.
-    - `pgbr_leaf` and `pgbr_tid`: the position of the live row.
-    - `pgbr_conflict` and `pgbr_round`: the reason why it is skipped, and the round of checks that found it.
-    - `pgbr_columns`: the columns of an update in which a later write conflicts.
+    1. Loading. `loading.stage` creates four tables. `new` has the rows to delete or update, as they are
+       expected to be, `old` the earlier form of the updated ones, and `plan` the rows to insert. `mixed` has
+       the numbers of a set's conflicts that no selection removes. For a set, `sets.load_own_changes` adds
+       `commits` and `ends`. In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted
+       one by its key.
+    2. Selecting. `choices.stage_chosen` removes the changes that the user has left out, which sets `is_cut`.
+       These tables keep what later phases need to know about them:
 
-    Columns have their live names. Until `require_fit`, they include the old ones in `fit.unfit`.
+       - `displaced`, from `reused_keys`, if it `distrusts_keys`: old rows whose keys may have been reused.
+       - `unselected`, from `counters`, if it `has_unselected`: all inserted and deleted rows.
+       - `staying`, from `staying`, if it `has_staying`: inserted rows that are not reverted.
+       - `groups`, from `groups`, if there are `group_ids`: the number of each change's group.
+    3. Fitting. `fit_check.require_fit` removes the old columns in `fit.unfit`, or refuses the repair.
+    4. Combining. `combining.combine_changes` leaves one change for each row of a set. `selected_columns`
+       are those that were `changed` before that.
+    5. Planning, for which writers wait. `matching` adds the updates and deletes to `plan`, and `conflicts`
+       checks them. `plan` then has a row for each change, in the form that it is to get, with:
 
-    `missing` are the dropped columns to create, and `changed` the columns in which `old` and `new` differ.
-    `adjusted` are the counters. The table `mixed` has the numbers of a set's conflicts that no selection
-    removes. The table `groups` exists if there are `group_ids`, which has the ID for each of its numbers.
+       - `pgbr_action`: insert, update, delete or none.
+       - `pgbr_leaf` and `pgbr_tid`: the position of the live row.
+       - `pgbr_conflict` and `pgbr_round`: why it is skipped, and the round of checks that found that.
+       - `pgbr_columns`: the columns of an update in which a later write conflicts.
+    6. Writing. `writing.write_rows` carries out the plan.
 
-    In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted one by its key. `is_cut`
-    says that a selection has left changes out. The table `staying` exists if it `has_staying` rows. If it
-    `distrusts_keys`, the table `displaced` has the old rows whose keys may have been reused.
-    `counters.remember_rows` creates the table `unselected`. If it `is_set`, `sets` creates `commits` and
-    `ends`. `selected_columns` are those that were `changed` before a set's changes were combined.
-    `strangers` has, for this table and its parents, the conditions of the module of that name.
+    `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
+    `adjusted` the counters. `strangers` has that module's conditions for this table and its parents.
     """
 
     index: int
