@@ -173,7 +173,8 @@ def _repair(
     locked_at: float | None,
 ) -> tuple[RepairReport, int | None]:
     """Plan and make the staged changes. `locked_at` is None if writers are not held back."""
-    tables, is_locked = chosen.tables, locked_at is not None
+    tables = chosen.tables
+    is_locked = locked_at is not None
     max_rounds = MAX_ROUNDS if is_locked else UNLOCKED_ROUNDS
     with _planned(session, tables, policy, max_rounds) as (references, report):
         report = _completed(session, chosen, report, changes, policy)
@@ -203,7 +204,8 @@ def _undo_schema(session: Session, tables: Sequence[Staged], name: str) -> str:
 
 def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> float:
     """Hold back the writers, and return the time at which that began."""
-    started, live = time.monotonic(), [staged.live.table for staged in tables]
+    started = time.monotonic()
+    live = [staged.live.table for staged in tables]
     altered = [staged.live.table.oid for staged in tables if staged.changes.dropped]
     lock_out_writers(
         session, [one.oid for one in live], catalog.references(session, live), flags.lock_timeout, altered
@@ -245,7 +247,8 @@ def _completed(
     session: Session, chosen: Chosen, report: RepairReport, changes: Changes, policy: Policy
 ) -> RepairReport:
     """Return the counts with the warnings, the notes and the skipped rows."""
-    warnings, notes = list(changes.warnings), list(changes.notes)
+    warnings = list(changes.warnings)
+    notes = list(changes.notes)
     if policy.selector:
         warnings += policy.selector.warnings
         notes += policy.selector.notes

@@ -1,6 +1,7 @@
 """The reasons for conflicts, and their remedies.
 
 A job's JSON has each reason as text, and scripts may compare it, so a released text must stay as it is.
+That text is also all that a stored job has, so the templates below serve as the reasons' identifiers.
 """
 
 from __future__ import annotations
@@ -48,10 +49,18 @@ REMEDIES = {
     PARENT_MISSING: "Select the parent too, or skip these rows.",
     REFERRED_TO: "Select or delete the referring rows too, or skip these rows.",
 }
+# The field of `Policy` that resolves a conflict.
+CHOICES = {REUSED_KEY: "trust_keys", PARENT_REUSED: "trust_keys", EDITED_AND_DELETED: "discard_edits"}
+MIXED_TEMPLATES = (MIXED, BOTH_CHANGED, EDITED_AND_DELETED)
 
 
-def remedy_for(reason: str) -> str:
-    for template, remedy in REMEDIES.items():
-        if re.fullmatch(".*".join(map(re.escape, template.split("{}"))), reason, re.DOTALL):
-            return remedy
-    return CORRECT
+def template_of(reason: str) -> str:
+    """Return the template that a stored reason was made from, or "" if nothing depends on it.
+
+    For example, "its parent in public.users is missing" gives `PARENT_MISSING`.
+    """
+    for template in (*REMEDIES, *MIXED_TEMPLATES):
+        fixed_parts = [re.escape(part) for part in template.split("{}")]
+        if re.fullmatch(".*".join(fixed_parts), reason, re.DOTALL):
+            return template
+    return ""

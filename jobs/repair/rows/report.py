@@ -98,20 +98,24 @@ class Conflict:
         return f"{pluralize(self.rows, 'row')} of {self.table}: {self.reason}"
 
     @property
+    def template(self) -> str:
+        return reasons.template_of(self.reason)
+
+    @property
     def is_mixed(self) -> bool:
-        return self.reason.startswith(reasons.MIXED)
+        return self.template in reasons.MIXED_TEMPLATES
 
     @property
     def remedy(self) -> str:
-        return reasons.KEEP if self.columns else reasons.remedy_for(self.reason)
+        if self.columns:
+            return reasons.KEEP
+        return reasons.REMEDIES.get(self.template, reasons.CORRECT)
 
     @property
     def choices(self) -> list[str]:
         """The fields of `Policy` that can resolve the conflict, besides skipping it."""
-        if self.remedy == reasons.TRUST:
-            return ["trust_keys"]
-        if self.reason.startswith(reasons.EDITED_AND_DELETED.format("")):
-            return ["discard_edits"]
+        if self.template in reasons.CHOICES:
+            return [reasons.CHOICES[self.template]]
         return ["keep_columns"] if self.columns else []
 
 
