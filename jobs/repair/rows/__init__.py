@@ -15,6 +15,9 @@ Transactions, a period, a backup, a time and a stored preview all supply their r
 5. It saves the changed rows' two forms, and writes the table restore's journal in version 2. Undo runs the
    same steps on those rows.
 
+Under the lock, each step sends its statements for all tables together, so that a distant server does not
+multiply the writers' wait by the number of tables.
+
 pgbr waits only for the first table's lock. If another is not free within 50 ms, it releases all and starts
 with that one, so that an application's transaction does not become the victim of a deadlock.
 """

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from psycopg import sql
 
 from jobs.restore.tables import foreign_keys, queries
+from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -231,8 +232,15 @@ def unique_indexes(session: Session, table: Table) -> list[UniqueIndex]:
     return [UniqueIndex(*row) for row in session.execute(INDEXES, {"oid": table.oid})]
 
 
-def checks(session: Session, table: Table) -> list[Check]:
-    return [Check(*row) for row in session.execute(CHECKS, {"oid": table.oid})]
+def constraints(session: Session, tables: Sequence[Table]) -> list[tuple[list[Check], list[UniqueIndex]]]:
+    """Return the checks and the unique indexes of each table."""
+    oids = [{"oid": table.oid} for table in tables]
+    check_rows = fetch_each(session, CHECKS, oids)
+    index_rows = fetch_each(session, INDEXES, oids)
+    found = []
+    for checks, indexes in zip(check_rows, index_rows, strict=True):
+        found.append(([Check(*row) for row in checks], [UniqueIndex(*row) for row in indexes]))
+    return found
 
 
 def references(session: Session, tables: Iterable[Table]) -> list[Reference]:

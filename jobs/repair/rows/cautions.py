@@ -30,8 +30,8 @@ REISSUED = (
     "them, download the skipped rows and insert them under new keys. Use `--trust-keys` only if each key "
     "still belongs to the same row."
 )
-NAMESAKES = """SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attname = ANY (%s)
-AND NOT attisdropped"""
+COLUMN_NAMES = """SELECT attrelid::bigint, array_agg(attname::text ORDER BY attname) FROM pg_attribute
+WHERE attrelid = ANY (%s::oid[]) AND NOT attisdropped GROUP BY 1"""
 
 
 def plan_cautions(
@@ -49,16 +49,29 @@ def plan_cautions(
             f"The rows of {format_names(policy.keep_tables)} were not checked. If someone has taken one back "
             "and corrected its total, adjusting corrects that twice. Select with `--table` to check them."
         )
-    references = catalog.references(session, [staged.live.table for staged in tables])
+    yield from _cautions_by_table(session, tables, report, policy)
+
+
+def _cautions_by_table(
+    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
+) -> Iterator[str]:
+    live = [staged.live.table for staged in tables]
+    # Only a preview gets here during a repack, and it can be applied afterwards.
+    for blocker in check_repack(session, [table.oid for table in live]):
+        yield blocker.text
+    triggers = describe_triggers(session, live)
+    references = catalog.references(session, live)
+    children = [key.child.root for key in references]
+    child_columns = dict(session.execute(COLUMN_NAMES, [children]).fetchall())
     counted = list(zip(tables, report.tables, strict=True))
     with_conflicts = {staged.live.table.oid for staged, counts in counted if counts.conflicts}
     for staged, counts in counted:
-        yield from _table_cautions(session, staged, counts)
+        yield from _table_cautions(session, staged, counts, triggers.get(staged.live.table, ""))
         yield from _identity_cautions(session, staged, counts, policy)
-        if staged.is_set:
+        if staged.is_set and policy.discard_edits:
             yield from edits.loss_warnings(session, staged)
         if numbers := counters.changed_counters(staged, references):
-            yield from _number_cautions(session, staged, numbers, references, with_conflicts)
+            yield from _number_cautions(staged, numbers, references, with_conflicts, child_columns)
 
 
 def _identity_cautions(
@@ -83,12 +96,9 @@ def _identity_cautions(
         )
 
 
-def _table_cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
+def _table_cautions(session: Session, staged: Staged, counts: TableReport, triggers: str) -> Iterator[str]:
     live = staged.live
-    # Only a preview gets here during a repack, and it can be applied afterwards.
-    for blocker in check_repack(session, [live.table.oid]):
-        yield blocker.text
-    if (counts.has_changes or counts.conflicts) and (triggers := describe_triggers(session, live.table)):
+    if triggers and (counts.has_changes or counts.conflicts):
         yield (
             f"The triggers of {live.name} do not fire for repaired rows: {triggers}. If they keep a total or "
             "a copy that this repair does not include, repair that too, or rebuild it."
@@ -133,15 +143,16 @@ def overlap_cautions(groups: Sequence[Group]) -> Iterator[str]:
 
 
 def _number_cautions(
-    session: Session,
     staged: Staged,
     numbers: list[str],
     references: Sequence[Reference],
     with_conflicts: Collection[int],
+    child_columns: dict[int, list[str]],
 ) -> Iterator[str]:
     """Yield warnings about reverted `numbers` that the rows of another table may add up to, or have copied.
 
-    `with_conflicts` has the OIDs of the tables in which some rows have conflicts.
+    `with_conflicts` has the OIDs of the tables in which some rows have conflicts, and `child_columns` has the
+    columns of each referring table.
     """
     name, oid = staged.live.name, staged.live.table.oid
     children = {key.child.root: key.child.name for key in references if key.parent.root == oid}
@@ -152,7 +163,7 @@ def _number_cautions(
                 f"Some rows of {child} have conflicts, so any total of them in {name} may stay wrong. "
                 f"Recount it after the repair. The reverted numbers are: {format_names(numbers)}."
             )
-        namesakes = [column for (column,) in session.execute(NAMESAKES, [child_oid, numbers])]
+        namesakes = [column for column in child_columns.get(child_oid, ()) if column in numbers]
         if namesakes:
             yield (
                 f"{child} refers to {name}, and also has {format_names(namesakes)}. Wrong values that were "

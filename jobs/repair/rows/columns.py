@@ -32,10 +32,11 @@ def allow_nulls(session: Session, staged: Staged) -> None:
     table, dropped = staged.live.table, staged.changes.dropped
     added = {column.name for column in dropped} - {column.name for column in staged.missing}
     restored = "\n".join(statement for column in dropped for statement in column.statements)
-    if added:
-        for key in incoming_keys(session, [table]):
-            if added.intersection(key.referenced_columns) and key.name in restored:
-                session.execute(f"ALTER TABLE {key.source} DROP CONSTRAINT {quote_identifier(key.name)}")
+    if not added:
+        return
+    for key in incoming_keys(session, [table]):
+        if added.intersection(key.referenced_columns) and key.name in restored:
+            session.execute(f"ALTER TABLE {key.source} DROP CONSTRAINT {quote_identifier(key.name)}")
     for name in map(quote_identifier, added):
         for attribute in ("IDENTITY IF EXISTS", "NOT NULL"):
             session.execute(f"ALTER TABLE {staged.live.quoted} ALTER {name} DROP {attribute}")

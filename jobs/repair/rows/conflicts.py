@@ -9,8 +9,9 @@ from itertools import count
 from psycopg import sql
 
 from jobs.repair.rows import catalog, reasons
-from jobs.repair.rows.catalog import End, Reference, UniqueIndex, column_list, qualified, same_text
+from jobs.repair.rows.catalog import Check, End, Reference, UniqueIndex, column_list, qualified, same_text
 from jobs.repair.rows.staging import NO_CONFLICT, Staged
+from jobs.restore.tables.batches import run_together
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 
@@ -36,21 +37,20 @@ def find_conflicts(
 
     Skipping a row can cause more conflicts, as for its children, so the checks repeat until they find none.
     """
-    for staged in tables:
-        _mark_violations(session, staged)
+    constraints = catalog.constraints(session, [staged.live.table for staged in tables])
     indexes: list[tuple[Staged, UniqueIndex]] = []
-    for staged in tables:
-        for index in catalog.unique_indexes(session, staged.live.table):
+    statements: list[str] = []
+    for staged, (own_checks, own_indexes) in zip(tables, constraints, strict=True):
+        statements += _marking_violations(staged, own_checks)
+        for index in own_indexes:
             indexes.append((staged, index))
-    for staged, index in indexes:
-        if index.exclusion:  # Its operators cannot be hashed, so every pair of rows would be compared.
-            session.execute(f"CREATE INDEX ON {staged.plan} {index.exclusion}")
+            if index.exclusion:  # Its operators cannot be hashed, so every pair of rows would be compared.
+                statements.append(f"CREATE INDEX ON {staged.plan} {index.exclusion}")
+    run_together(session, statements)
     by_oid = {staged.live.table.oid: staged for staged in tables}
     for number in count(1):
-        marked, checks = 0, _Round(number, by_oid)
-        for rule in checks.rules(indexes, references):
-            marked += _mark(session, rule, number)
-        if not marked:
+        checks = _Round(number, by_oid)
+        if not _mark(session, checks.rules(indexes, references), number):
             return
         for key in references:
             checks.delete_unreplaced(session, key)
@@ -61,37 +61,43 @@ def find_conflicts(
             )
 
 
-def _mark(session: Session, rule: Rule, number: int) -> int:
-    staged, reason, query = rule
-    marked = session.execute(f"""
-        WITH found AS MATERIALIZED ({query})
-        UPDATE {staged.plan} SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = {number}
-        WHERE pgbr_round = {NO_CONFLICT} AND pgbr_n IN (SELECT pgbr_n FROM found)""").rowcount
-    if marked:
-        _analyze_conflicts(session, staged)
-    return marked
+def _mark(session: Session, rules: Sequence[Rule], number: int) -> bool:
+    """Apply the rules of a round, and return whether they found any conflict."""
+    statements = []
+    for staged, reason, query in rules:
+        statements.append(f"""
+            WITH found AS MATERIALIZED ({query})
+            UPDATE {staged.plan} SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = {number}
+            WHERE pgbr_round = {NO_CONFLICT} AND pgbr_n IN (SELECT pgbr_n FROM found)""")
+    analyses = set()
+    for (staged, _, _), result in zip(rules, run_together(session, statements), strict=True):
+        if result.rowcount:
+            analyses.add(_analysis(staged))
+    run_together(session, analyses)
+    return bool(analyses)
 
 
-def _analyze_conflicts(session: Session, staged: Staged) -> None:
-    """Keep the planner from expecting one conflict where there are many, which makes joins quadratic."""
-    session.execute(f"ANALYZE {staged.plan} (pgbr_round, pgbr_conflict, pgbr_action)")
+def _analysis(staged: Staged) -> str:
+    """Return the ANALYZE after new conflicts. Expecting one where there are many makes joins quadratic."""
+    return f"ANALYZE {staged.plan} (pgbr_round, pgbr_conflict, pgbr_action)"
 
 
-def _mark_violations(session: Session, staged: Staged) -> None:
-    """Mark the rows that violate CHECK or NOT NULL. The defaults of inserted rows are not known yet."""
+def _marking_violations(staged: Staged, checks: Sequence[Check]) -> Iterator[str]:
+    """Yield the statements that mark the rows which violate CHECK or NOT NULL."""
+    # The defaults of inserted rows are not known yet.
     unknown = {column.name for column in staged.stored} - set(staged.names)
     cases = [
         f"""WHEN {WRITTEN if unknown.isdisjoint(check.columns) else "pgbr_action = 'update'"}
             AND {check.scope} AND NOT ({check.expression})
             THEN {sql.quote(reasons.VIOLATION.format(check.name))}"""
-        for check in catalog.checks(session, staged.live.table)
+        for check in checks
     ]
     if cases:
         reason = f"CASE {' '.join(cases)} END"
-        session.execute(f"""
+        yield f"""
             UPDATE {staged.plan} SET pgbr_conflict = {reason}, pgbr_round = 0
-            WHERE pgbr_conflict IS NULL AND {reason} IS NOT NULL""")
-    _analyze_conflicts(session, staged)
+            WHERE pgbr_conflict IS NULL AND {reason} IS NOT NULL"""
+    yield _analysis(staged)
 
 
 @dataclass(frozen=True)
@@ -225,7 +231,7 @@ class _Round:
                 WHERE x.pgbr_action = 'delete' AND (x.pgbr_leaf, x.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid))""")
         if added.rowcount:
             child.has_deletes = True
-            _analyze_conflicts(session, child)
+            session.execute(_analysis(child))
 
     def _orphans(self, key: Reference, parent: Staged, child: Staged) -> str:
         """Return a query for the old children whose parent does not get its key back from another row."""

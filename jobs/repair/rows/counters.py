@@ -11,6 +11,7 @@ from jobs.repair.rows.column_types import FLOATS
 from jobs.repair.rows.report import RepairReport
 from jobs.repair.rows.selecting import numbers_of
 from jobs.repair.rows.staging import Staged
+from jobs.restore.tables.batches import fetch_each, run_together
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import format_names, pluralize, quote_identifier
 
@@ -19,7 +20,7 @@ from pgbr.util.text import format_names, pluralize, quote_identifier
 MAX_DIFFERENCES = 5
 # Type 19 is BEFORE UPDATE FOR EACH ROW. Such a trigger sets a column like updated_at, and keeps no total.
 TOTALLING_TRIGGERS = """
-SELECT FROM pg_trigger WHERE COALESCE(pg_partition_root(tgrelid), tgrelid) = %s::oid
+SELECT oid FROM pg_trigger WHERE COALESCE(pg_partition_root(tgrelid), tgrelid) = %s::oid
 AND NOT tgisinternal AND tgenabled <> 'D' AND tgtype <> 19
 """
 
@@ -65,17 +66,21 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
     totals = {one.live.table.oid: one for one in tables if changed_counters(one, references)}
     if not totals:
         return
-    has_rows_back = "SELECT FROM {} WHERE pgbr_action = 'none' LIMIT 1"
-    pending = [
-        (one, bool(session.execute(TOTALLING_TRIGGERS, [one.live.table.oid]).rowcount))
-        for one in tables
-        if one.has_unselected or session.execute(has_rows_back.format(one.plan)).rowcount
-    ]
+    rows_back = run_together(
+        session, [f"SELECT 1 FROM {one.plan} WHERE pgbr_action = 'none' LIMIT 1" for one in tables]
+    )
+    triggers = fetch_each(session, TOTALLING_TRIGGERS, [[one.live.table.oid] for one in tables])
+    pending = []
+    for staged, back, own_triggers in zip(tables, rows_back, triggers, strict=True):
+        if staged.has_unselected or back.rows:
+            pending.append((staged, bool(own_triggers)))
     while pending:
         child, has_triggers = pending.pop()
         for total, related in _related(child, totals, references):
             # Only a trigger or the user's word shows that a number is a total.
             names = changed_counters(total, references) if has_triggers else total.adjusted
+            if not names:
+                continue
             marked = session.execute(f"""
                 UPDATE {total.plan} p SET pgbr_conflict = '{reasons.PARTLY_BACK}', pgbr_round = 0
                 FROM {total.rows} l WHERE (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)

@@ -40,7 +40,7 @@ from jobs.repair.rows.fit_check import fit_warnings, require_fit, type_notes
 from jobs.repair.rows.key_sequences import advancing_statement, positions_to_reach
 from jobs.repair.rows.loading import stage
 from jobs.repair.rows.locks import lock_out_writers
-from jobs.repair.rows.matching import match_rows
+from jobs.repair.rows.matching import matching_statements
 from jobs.repair.rows.partition_moves import mark_moved
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
@@ -50,6 +50,7 @@ from jobs.repair.rows.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlock
 from jobs.repair.rows.writing import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
 from jobs.restore.tables import journal as journals
 from jobs.restore.tables import queries, sequences
+from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.tables.transaction import begin
@@ -227,8 +228,12 @@ def _planned(
     live = [staged.live.table for staged in tables]
     references = catalog.references(session, live)
     with suspended(session, catalog.restricted_tables(session, live), FORCED_ROW_SECURITY):
+        statements: list[str] = []
         for staged in tables:
-            match_rows(session, staged, policy.keep_columns, counters.changed_counters(staged, references))
+            numbers = counters.changed_counters(staged, references)
+            statements += matching_statements(staged, policy.keep_columns, numbers)
+        run_together(session, statements)
+        for staged in tables:
             mark_moved(session, staged)
             reused_keys.mark_reused(session, staged)
             strangers.mark_strangers(session, staged)
@@ -252,11 +257,11 @@ def _completed(
     if policy.selector:
         warnings += policy.selector.warnings
         notes += policy.selector.notes
-    for staged in chosen.tables:
+    for staged, counts in zip(chosen.tables, report.tables, strict=True):
         warnings += fit_warnings(staged)
         notes += type_notes(session, staged)
         report.unselected.extend(summary.similar_changes(staged, changes.others))
-        if staged.is_set and (names := edits.blocking_columns(session, staged)):
+        if staged.is_set and counts.conflicts and (names := edits.blocking_columns(session, staged)):
             report.edited_columns[staged.live.name] = names
     warnings += plan_cautions(session, chosen.tables, report, policy)
     report = replace(
@@ -278,8 +283,8 @@ def _add_groups(session: Session, chosen: Chosen, report: RepairReport) -> None:
 
 def _with_samples(session: Session, tables: Sequence[Staged], report: RepairReport) -> RepairReport:
     samples: list[Sample] = []
-    for staged, counts in zip(tables, report.tables, strict=True):
-        samples += summary.sample_rows(session, staged)
+    for staged, counts, own in zip(tables, report.tables, summary.sample_rows(session, tables), strict=True):
+        samples += own
         if counts.inserted:
             samples += staying.samples(session, staged)
     return replace(report, samples=samples)

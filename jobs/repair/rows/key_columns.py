@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from jobs.repair.rows.catalog import Description, restricted_tables
+from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -64,8 +66,15 @@ class SequenceColumn(NamedTuple):
 
 
 def sequence_columns(session: Session, table_oid: int) -> list[SequenceColumn]:
-    rows = session.execute(COLUMNS, [[table_oid]])
-    return [SequenceColumn((schema, name), *rest) for schema, name, *rest in rows]
+    return sequence_columns_by_table(session, [table_oid])[table_oid]
+
+
+def sequence_columns_by_table(session: Session, oids: Sequence[int]) -> dict[int, list[SequenceColumn]]:
+    found = fetch_each(session, COLUMNS, [[[oid]] for oid in oids])
+    columns = {}
+    for oid, rows in zip(oids, found, strict=True):
+        columns[oid] = [SequenceColumn((schema, name), *rest) for schema, name, *rest in rows]
+    return columns
 
 
 def numbered_key(session: Session, live: Description) -> SequenceColumn | None:

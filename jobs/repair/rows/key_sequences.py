@@ -5,13 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from psycopg import DataError, sql
 
 from jobs.repair.rows.catalog import restricted_tables, same_text
-from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, sequence_columns
+from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, sequence_columns_by_table
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import sequences
+from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
@@ -23,6 +25,14 @@ from pgbr.util.text import quote_identifier
 NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
 MAX_AVERAGE_GAP = 1000
 MAX_NUMBERS_TRIED = 100_000
+
+
+class _Written(NamedTuple):
+    """A column to which a repair may write values. `first` is the next number of its sequence."""
+
+    staged: Staged
+    column: SequenceColumn
+    first: int
 
 
 def positions_to_reach(
@@ -38,15 +48,45 @@ def positions_to_reach(
     """
     behind = {one.key: one for one in sequences.behind(session, positions)}
     needed = {key: position for key, position in behind.items() if key in restarted}
-    for staged in tables:
-        for column in sequence_columns(session, staged.live.table.oid):
-            if column.name not in staged.names or not (staged.has_inserts or column.name in staged.changed):
-                continue
-            key = column.sequence
-            position = _position_for(session, staged, column, behind.get(key))
-            if position and (key not in needed or position.value > needed[key].value):
-                needed[key] = position
+    written = _written_columns(session, tables)
+    # One round trip rules out the usual case, in which each sequence is past all returning values.
+    candidates = run_together(session, map(_candidate_query, written))
+    for one, candidate in zip(written, candidates, strict=True):
+        if not candidate.rowcount:
+            continue
+        key = one.column.sequence
+        position = _position_for(session, one, behind.get(key))
+        if position and (key not in needed or position.value > needed[key].value):
+            needed[key] = position
     return list(needed.values())
+
+
+def _written_columns(session: Session, tables: Sequence[Staged]) -> list[_Written]:
+    """Return the columns that the repair may write, and that a readable sequence fills."""
+    by_table = sequence_columns_by_table(session, [staged.live.table.oid for staged in tables])
+    columns = []
+    for staged in tables:
+        for column in by_table[staged.live.table.oid]:
+            if column.name in staged.names and (staged.has_inserts or column.name in staged.changed):
+                columns.append((staged, column))
+    wanted = [SequencePosition(column.sequence, 0, is_called=False) for _, column in columns]
+    current = {position.key: position for position in sequences.current_positions(session, wanted)}
+    written = []
+    for staged, column in columns:
+        if now := current.get(column.sequence):
+            first = now.value + (column.increment if now.is_called else 0)
+            written.append(_Written(staged, column, first))
+    return written
+
+
+def _candidate_query(written: _Written) -> str:
+    """Return a query that finds a row unless the sequence is known to be past all returning values."""
+    staged, column, first = written
+    rows = _returning_rows(staged, column.name)
+    if column.is_plain:
+        operator = ">=" if column.increment > 0 else "<="
+        rows += f" AND {quote_identifier(column.name)} {operator} {first}"
+    return f"SELECT 1 FROM ({rows}) r LIMIT 1"
 
 
 def advancing_statement(session: Session, position: SequencePosition) -> str:
@@ -63,17 +103,14 @@ def is_advanced_by(statement: str, sequence: RelationKey) -> bool:
 
 
 def _position_for(
-    session: Session, staged: Staged, column: SequenceColumn, source: SequencePosition | None
+    session: Session, written: _Written, source: SequencePosition | None
 ) -> SequencePosition | None:
     """Return the position that one column needs, if any. `source` is given if the sequence is behind it."""
+    staged, column, first = written
     returning = _returning_rows(staged, column.name)
     is_formula = not column.is_plain and len(NEXTVAL.findall(column.default)) == 1
     if not (column.is_plain or is_formula):  # The values cannot be compared with the sequence, so any counts.
-        return source if source and session.execute(f"{returning} LIMIT 1").rowcount else None
-    readable = sequences.current_positions(session, [SequencePosition(column.sequence, 0, is_called=False)])
-    if not readable:
-        return None
-    first = readable[0].value + (column.increment if readable[0].is_called else 0)
+        return source
     if is_formula:
         highest = _highest_in_formula(session, column, returning, first, source)
         if highest is None:

@@ -8,6 +8,7 @@ from itertools import count
 
 from jobs.repair.rows.catalog import SOURCE, Reference
 from jobs.repair.rows.errors import LOCK_ERRORS
+from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.transaction import LockTimeout
 from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.restore.target_server.sessions import Session
@@ -65,14 +66,27 @@ def _try_locks(
     session: Session, tables: list[str], closed: list[str], modes: Sequence[str], first_wait: str
 ) -> str | None:
     """Take all locks and return None, or take none and return the table that was not free."""
-    table, wait = "", first_wait
+    statements = ["SAVEPOINT all_locks"]
+    wait = first_wait
+    for mode in modes:
+        for place, table in enumerate(tables):
+            own = "ACCESS EXCLUSIVE" if table in closed else mode
+            # The error does not name the table, so a setting from before the inner savepoint records it.
+            statements += [
+                f"SET LOCAL pgbr.locking = {place}",
+                f"SET LOCAL lock_timeout = '{wait}'",
+                "SAVEPOINT one_lock",
+                f"LOCK TABLE {table} IN {own} MODE",
+                "RELEASE one_lock",
+            ]
+            wait = BRIEF_WAIT
     try:
-        with session.transaction():
-            for mode in modes:
-                for table in tables:
-                    own = "ACCESS EXCLUSIVE" if table in closed else mode
-                    session.execute(f"SET LOCAL lock_timeout = '{wait}'; LOCK TABLE {table} IN {own} MODE")
-                    wait = BRIEF_WAIT
+        run_together(session, [*statements, "RELEASE all_locks"])
     except LOCK_ERRORS:
-        return table
+        _, shown, _, _ = run_together(
+            session,
+            ["ROLLBACK TO one_lock", "SHOW pgbr.locking", "ROLLBACK TO all_locks", "RELEASE all_locks"],
+        )
+        ((busy,),) = shown.rows
+        return tables[int(busy)]
     return None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from psycopg import sql
 
@@ -10,7 +10,6 @@ from jobs.repair.rows.catalog import LiveColumn, as_text, column_list, same_text
 from jobs.repair.rows.column_types import adjusted_value
 from jobs.repair.rows.reasons import DELETED_LATER, NOT_FOUND, REWRITTEN
 from jobs.repair.rows.staging import NO_CONFLICT, Staged
-from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -21,46 +20,44 @@ LEAVE, SET, ADJUST = "'-'", "'s'", "'a'"
 CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST, IDENTITY = "'c'", "'b'", "'x'", "'i'"
 
 
-def match_rows(
-    session: Session, staged: Staged, keep_columns: Collection[str], counters: Collection[str]
-) -> None:
-    """Complete the plan, which so far has only the rows to insert.
+def matching_statements(
+    staged: Staged, keep_columns: Collection[str], counters: Collection[str]
+) -> Iterator[str]:
+    """Yield the statements that complete the plan, which so far has only the rows to insert.
 
     In `counters`, a later write may have added to the mistake's value and reached the old one by chance.
     """
-    _match(session, staged, keep_columns, counters)
+    yield from _comparisons(staged, keep_columns, counters)
     if staged.is_set:
-        session.execute(f"""
+        yield f"""
             UPDATE {staged.plan} p
             SET pgbr_conflict = c.pgbr_reason, pgbr_round = 0, pgbr_columns = c.pgbr_columns
-            FROM {staged.mixed} JOIN {staged.commits} c USING (pgbr_n) WHERE c.pgbr_n = p.pgbr_n""")
+            FROM {staged.mixed} JOIN {staged.commits} c USING (pgbr_n) WHERE c.pgbr_n = p.pgbr_n"""
 
 
-def _match(
-    session: Session, staged: Staged, keep_columns: Collection[str], counters: Collection[str]
-) -> None:
+def _comparisons(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> Iterator[str]:
     live = staged.live
     if staged.has_inserts and live.key:
         # An identical row is already back, unless it is one that the mistake wrote under this key.
-        session.execute(f"""
+        yield f"""
             UPDATE {staged.plan} p SET {NOTHING_TO_DO} FROM {staged.rows} l
             WHERE {live.same_key("l", "p")} AND ({same_text("l", "p", staged.names)}) IS TRUE
-            AND NOT EXISTS (SELECT FROM {staged.new} n WHERE {live.same_key("n", "p")})""")
+            AND NOT EXISTS (SELECT FROM {staged.new} n WHERE {live.same_key("n", "p")})"""
     if not (staged.changed or staged.has_deletes):
         return
-    session.execute(_updates_and_deletes(staged, keep_columns, counters))
-    session.execute(f"ANALYZE {staged.plan}")
+    yield _updates_and_deletes(staged, keep_columns, counters)
+    yield f"ANALYZE {staged.plan}"
     if staged.updates_any(live.key):
         # A row whose key was already set back is not found under its new key, but was not deleted.
         reverted = " AND ".join(
             f"({same_text('o', 'n', [name])} OR {same_text('o', 'l', [name])})" for name in staged.changed
         )
-        session.execute(f"""
+        yield f"""
             UPDATE {staged.plan} p SET {NOTHING_TO_DO}
             FROM {staged.old} o JOIN {staged.new} n USING (pgbr_n)
             JOIN {staged.rows} l ON {live.same_key("l", "o")}
             WHERE p.pgbr_n = o.pgbr_n AND p.pgbr_tid IS NULL AND {reverted}
-            AND NOT EXISTS (SELECT FROM {staged.new} x WHERE {live.same_key("x", "o")})""")
+            AND NOT EXISTS (SELECT FROM {staged.new} x WHERE {live.same_key("x", "o")})"""
 
 
 def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:

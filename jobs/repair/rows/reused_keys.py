@@ -77,7 +77,7 @@ def forget_present_rows(session: Session, staged: Staged) -> None:
 
 def replacement_warnings(session: Session, staged: Staged) -> Iterator[str]:
     """Warn of the old rows that the finished plan puts in the place of new ones."""
-    if staged.changed:
+    if staged.changed and staged.has_replacements:
         planned = f"SELECT pgbr_n FROM {staged.plan} WHERE pgbr_action = 'update' AND pgbr_conflict IS NULL"
         pairs = f"{staged.pairs} WHERE n.pgbr_replaces AND pgbr_n IN ({planned})"
         yield from doubts(session, staged.live, pairs, staged.names, min_pairs=1)

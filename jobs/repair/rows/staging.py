@@ -33,7 +33,7 @@ class Staged:
        expected to be, `old` the earlier form of the updated ones, and `plan` the rows to insert. `mixed` has
        the numbers of a set's conflicts that no selection removes. For a set, `sets.load_own_changes` adds
        `commits` and `ends`. In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted
-       one by its key.
+       one by its key. There are none unless it `has_replacements`.
     2. Selecting. `choices.stage_chosen` removes the changes that the user has left out, which sets `is_cut`.
        These tables keep what later phases need to know about them:
 
@@ -66,6 +66,7 @@ class Staged:
     selected_columns: list[str] = field(default_factory=list)
     has_inserts: bool = False
     has_deletes: bool = False
+    has_replacements: bool = False
     adjusted: list[str] = field(default_factory=list)
     group_ids: dict[int, str] = field(default_factory=dict)
     is_cut: bool = False
@@ -193,6 +194,7 @@ def describe_changes(session: Session, staged: Staged) -> None:
     staged.changed = [name for name, differ in zip(staged.names, differs or (), strict=True) if differ]
     staged.has_inserts = has_rows(session, staged.plan)
     staged.has_deletes = has_rows(session, f"{new} n WHERE NOT EXISTS (SELECT FROM {pair})")
+    staged.has_replacements = has_rows(session, f"{new} WHERE pgbr_replaces")
     if session.execute(
         f"DELETE FROM {new} n USING {pair} AND {same_text('o', 'n', staged.changed)}"
     ).rowcount:

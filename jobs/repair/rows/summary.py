@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from jobs.repair.rows.catalog import qualified, same_text
 from jobs.repair.rows.changes import OtherChanges
@@ -19,6 +20,7 @@ from jobs.repair.rows.report import (
     Unselected,
 )
 from jobs.repair.rows.staging import Staged
+from jobs.restore.tables.batches import run_together
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.connection.session import decode_name, name_bytes
 from pgbr.util.text import quote_identifier
@@ -30,14 +32,13 @@ MAX_REASONS = 10  # of each table. Every combination of changed columns is a rea
 
 
 def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
-    reports, conflicts = [], []
-    for staged in tables:
-        name, actions, found = staged.live.name, Counter[str](), []
-        for action, reason, columns, count in session.execute(f"""
-            SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN '{MIXED}' ELSE pgbr_conflict END,
-                pgbr_columns, count(*)
-            FROM {staged.plan} p FULL JOIN {staged.mixed} m ON m.pgbr_n = p.pgbr_n
-            GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""):
+    reports = []
+    conflicts = []
+    for staged, result in zip(tables, run_together(session, map(_counting_query, tables)), strict=True):
+        name = staged.live.name
+        actions = Counter[str]()
+        found = []
+        for action, reason, columns, count in result.rows:
             actions["conflict" if reason else action] += count
             if reason:
                 found.append(Conflict(name, reason, count, columns or []))
@@ -46,6 +47,14 @@ def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
         added = [column.name for column in staged.missing]
         reports.append(TableReport(name, inserted, updated, deleted, unchanged, skipped, added))
     return RepairReport(reports, conflicts)
+
+
+def _counting_query(staged: Staged) -> str:
+    return f"""
+        SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN '{MIXED}' ELSE pgbr_conflict END,
+            pgbr_columns, count(*)
+        FROM {staged.plan} p FULL JOIN {staged.mixed} m ON m.pgbr_n = p.pgbr_n
+        GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""
 
 
 def similar_changes(staged: Staged, others: Sequence[OtherChanges]) -> Iterator[Unselected]:
@@ -82,39 +91,54 @@ def decode_values(values: Sequence[bytes | None]) -> list[str | None]:
     return [f"{text[:MAX_VALUE_CHARS]}…" if text and len(text) > MAX_VALUE_CHARS else text for text in texts]
 
 
-def sample_rows(session: Session, staged: Staged) -> Iterator[Sample]:
-    """Yield the first rows with conflicts, and then the first rows that would be changed, of all groups."""
-    names, live = staged.names, staged.live
-    current = "(l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)"
-    candidates, order = f"{staged.plan} c", "pgbr_n"
-    if staged.group_ids:
-        candidates, order = f"{candidates} JOIN {staged.groups} g USING (pgbr_n)", "g.place, pgbr_n"
+def sample_rows(session: Session, tables: Sequence[Staged]) -> list[list[Sample]]:
+    """Return each table's first rows with conflicts, and then its first rows that would be changed."""
+    samples: list[list[Sample]] = [[] for _ in tables]
     for condition in ("pgbr_conflict IS NOT NULL", "pgbr_conflict IS NULL AND pgbr_action <> 'none'"):
-        # An insert has no live row of its own, but another may have taken its key.
-        rows = session.execute(f"""
-            SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
-                CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,
-                CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
-                (SELECT {sample_values("l", names)} FROM {staged.rows} l
-                    WHERE {live.same_key("l", "x") if live.key else current})
-            FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
-            LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
-            LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n""")
-        for action, conflict, planned, old, differs, now in rows:
-            wanted = planned if action == "insert" else old
-            changed = (
-                [name for name, differ in zip(staged.changed, differs, strict=True) if differ] if old else []
-            )
-            yield Sample(
-                live.name,
-                action,
-                names,
-                wanted and decode_values(wanted),
-                now and decode_values(now),
-                live.key,
-                changed,
-                conflict or "",
-            )
+        results = run_together(session, [_sample_query(staged, condition) for staged in tables])
+        for staged, own, result in zip(tables, samples, results, strict=True):
+            own.extend(_sample(staged, row) for row in result.rows)
+    return samples
+
+
+def _sample_query(staged: Staged, condition: str) -> str:
+    """Return the query for the first planned rows that meet a condition, taken from all groups."""
+    names = staged.names
+    live = staged.live
+    current = "(l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)"
+    candidates = f"{staged.plan} c"
+    order = "pgbr_n"
+    if staged.group_ids:
+        candidates += f" JOIN {staged.groups} g USING (pgbr_n)"
+        order = "g.place, pgbr_n"
+    # An insert has no live row of its own, but another may have taken its key.
+    return f"""
+        SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
+            CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,
+            CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
+            (SELECT {sample_values("l", names)} FROM {staged.rows} l
+                WHERE {live.same_key("l", "x") if live.key else current})
+        FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
+        LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
+        LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n"""
+
+
+def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
+    action, conflict, planned, old, differs, now = row
+    wanted = planned if action == "insert" else old
+    changed = []
+    if old:
+        changed = [name for name, differ in zip(staged.changed, differs, strict=True) if differ]
+    return Sample(
+        staged.live.name,
+        action,
+        staged.names,
+        wanted and decode_values(wanted),
+        now and decode_values(now),
+        staged.live.key,
+        changed,
+        conflict or "",
+    )
 
 
 def _differing(staged: Staged) -> str:

@@ -15,6 +15,7 @@ from jobs.repair.rows.column_mapping import rename_columns
 from jobs.repair.rows.report import RepairReport, TableReport
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import foreign_keys, kept_access, queries
+from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
 from jobs.restore.target_server.sessions import Session
@@ -69,9 +70,10 @@ def write_rows(
     writers: list[_Writer] = []
     for index, (staged, counts) in enumerate(zip(tables, report.tables, strict=True)):
         writers.append(_Writer(staged, counts, journal, index))
+    preparations: list[str] = []
     for writer in writers:
-        for statement in writer.preparations(published):
-            session.execute(statement)
+        preparations += writer.preparations(published)
+    run_together(session, preparations)
     family = queries.with_partitions(session, [staged.live.table for staged in tables])
     watched = _watched_oids(session, family, references)
     steps: list[_Step] = []
@@ -85,8 +87,8 @@ def write_rows(
         planned = sum(table.updated + table.deleted for table in report.tables)
         if not counts_match or _changed_rows(session, watched) - before > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
-    for writer in writers:
-        kept_access.share_rows(session, writer.undo_keys + writer.skipped_keys, writer.staged.live.table)
+    kept = {writer.staged.live.table: writer.undo_keys + writer.skipped_keys for writer in writers}
+    kept_access.share_rows(session, kept)
     return [writer.description() for writer in writers]
 
 
@@ -129,6 +131,8 @@ def load_undo_rows(
 
 def rename_skipped_columns(session: Session, journal: Journal, staged: Staged) -> None:
     """Give the live column names to the skipped rows that wait for the journal's generation."""
+    if not staged.fit.renamed:
+        return
     keys = [undo_key(journal, staged.index, side, skipped=True) for side in SIDES]
     for table in queries.find_tables(session, keys):
         rename_columns(session, quoted(table.key), staged.fit.renamed)
@@ -136,8 +140,10 @@ def rename_skipped_columns(session: Session, journal: Journal, staged: Staged) -
 
 def drop_undo_rows(session: Session, journal: Journal, count: int) -> None:
     """Drop the tables of the journal's generation."""
+    statements = []
     for index, side, skipped in product(range(count), SIDES, (False, True)):
-        session.execute(f"DROP TABLE IF EXISTS {quoted(undo_key(journal, index, side, skipped=skipped))}")
+        statements.append(f"DROP TABLE IF EXISTS {quoted(undo_key(journal, index, side, skipped=skipped))}")
+    run_together(session, statements)
 
 
 def _changed_rows(session: Session, oids: list[int]) -> int:

@@ -53,15 +53,21 @@ def create(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
     """Copy `tables`, which are a journal's table and its undo tables. Raise `JobFailed` on a file error."""
     session.execute(_statement(CREATE_LOADED, journal))
     try:
-        with _fixed_money_format(session), scratch.make_temporary_directory("undo") as folder:
+        with (
+            _fixed_money_format(session),
+            scratch.make_temporary_directory("undo") as folder,
+            tempfile.TemporaryFile("w+", dir=folder) as file,
+        ):
+            # A session cannot read and write at the same time, so the chunks wait in a file.
+            labels = []
             for table in tables:
-                # A session cannot read and write at the same time, so the chunks wait in a file.
-                with tempfile.TemporaryFile("w+", dir=folder) as file:
-                    file.writelines(f"{_encrypt(chunk)}\n" for chunk in _read_chunks(session, table))
-                    file.seek(0)
-                    with session.cursor().copy(_statement("COPY {loaded} FROM STDIN", journal)) as copy:
-                        for number, line in enumerate(file):
-                            copy.write_row((table[1], number, line.rstrip()))
+                for number, chunk in enumerate(_read_chunks(session, table)):
+                    file.write(f"{_encrypt(chunk)}\n")
+                    labels.append((table[1], number))
+            file.seek(0)
+            with session.cursor().copy(_statement("COPY {loaded} FROM STDIN", journal)) as copy:
+                for label, line in zip(labels, file, strict=True):
+                    copy.write_row((*label, line.rstrip()))
     except OSError as error:
         raise JobFailed(scratch.error_message(error)) from error
     if not kept_access.is_undo_schema(journal[0]):

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from psycopg import sql
 
 from jobs.restore.tables import crash_copy, kept_access, queries
+from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.exclusions import Exclusion
 from jobs.restore.target_server import names
 from jobs.restore.target_server.sessions import Session
@@ -143,7 +144,7 @@ def save(session: Session, journal: Journal) -> int:
         kept_access.forbid_writes(table),
         sql.SQL("DELETE FROM {}").format(table),
     ]
-    kept_access.run_together(session, emptying)
+    run_together(session, emptying)
     values = {name: value for name, value in asdict(journal).items() if value is not None}
     version = VERSION if journal.repair is None else REPAIR_VERSION
     state = json.dumps({"version": version, "journal": values}, default=bytes.hex)
@@ -199,7 +200,7 @@ def _make_durable(session: Session, journal: Journal) -> None:
     tables = _list_tables(session, journal.key)
     is_published = bool(queries.list_publications(session, [], [journal.schema]))
     alter = sql.SQL("ALTER TABLE {} SET UNLOGGED" if is_published else "ALTER TABLE {} SET LOGGED")
-    kept_access.run_together(session, [alter.format(sql.Identifier(*table)) for table in tables])
+    run_together(session, [alter.format(sql.Identifier(*table)) for table in tables])
     if is_published:
         crash_copy.create(session, journal.key, tables)
 

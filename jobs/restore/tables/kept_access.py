@@ -7,10 +7,12 @@ therefore gets the readers of the table that its rows came from, and row securit
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from psycopg import sql
 
+from jobs.restore.tables.batches import fetch_each, run_together
 from jobs.restore.tables.queries import Table, with_partitions
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client import undo_names
@@ -38,7 +40,7 @@ SELECT name::text FROM readers r WHERE name <> 'pg_read_all_data' AND NOT EXISTS
     SELECT FROM pg_auth_members m JOIN readers parent ON parent.oid = m.roleid
     WHERE m.member = r.oid AND pg_has_role(m.member, m.roleid, 'USAGE'))
 """
-ROW_SECURITY = "SELECT bool_or(relrowsecurity) FROM pg_class WHERE oid = ANY (%s::oid[])"
+ROW_SECURITY = "SELECT oid::bigint FROM pg_class WHERE relrowsecurity AND oid = ANY (%s::oid[])"
 MAY_OWN = "SELECT current_setting('is_superuser')::bool OR has_schema_privilege(%s, %s, 'CREATE')"
 # Privileges stop neither pg_write_all_data nor a later GRANT ... ON ALL TABLES, and Undo trusts what it
 # reads. This built-in function raises an error in any statement trigger, so we need not create one.
@@ -50,36 +52,57 @@ EXECUTE FUNCTION pg_catalog.suppress_redundant_updates_trigger()
 """)
 
 
-def share_rows(
-    session: Session, kept: Sequence[RelationKey], source: Table, *, to_owner: bool = False
-) -> None:
-    """Make complete undo tables read-only, and readable for the roles that can read all rows of `source`.
+class _Sharing(NamedTuple):
+    """Tables in one schema, which are for the roles that can read all `sources`."""
 
-    With `to_owner`, they pass to the owner of `source`, unless row security binds that role. Look up
-    `source` before suspending forced row security.
+    kept: Sequence[RelationKey]
+    sources: Collection[Table]
+
+
+def share_rows(
+    session: Session, kept: Mapping[Table, Sequence[RelationKey]], *, to_owner: bool = False
+) -> None:
+    """Make complete undo tables read-only, and readable for the roles that can read all rows of their source.
+
+    `kept` has the undo tables of each source. With `to_owner`, they pass to its owner, unless row security
+    binds that role. Look up the sources before suspending forced row security.
     """
-    sources = [source]
-    ((has_row_security,),) = session.execute(ROW_SECURITY, [[source.oid]])
-    if has_row_security and source.kind == "p":
-        # pg_dump reads the partitions, to which the policies of their parent do not apply.
-        leaves = [table for table in with_partitions(session, [source]) if table.kind != "p"]
-        if session.execute(ROW_SECURITY, [[leaf.oid for leaf in leaves]]).fetchone() == (False,):
-            sources, has_row_security = leaves, False
+    secured = _with_row_security(session, kept)
+    sharings = []
+    statements = []
+    for source, keys in kept.items():
+        sources = [source]
+        if source.oid in secured and source.kind == "p":
+            # pg_dump reads the partitions, to which the policies of their parent do not apply.
+            leaves = [table for table in with_partitions(session, [source]) if table.kind != "p"]
+            if leaves and not _with_row_security(session, leaves):
+                sources = leaves
+                secured.remove(source.oid)
+        sharings.append(_Sharing(keys, sources))
+        for key in keys:
+            statements += _protections(key, source, has_row_security=source.oid in secured)
+    run_together(session, _grants(session, sharings) + statements)
+    ((role,),) = session.execute("SELECT current_user::text")
+    for source, keys in kept.items():
+        # An owner is exempt from row security, and no privilege can give it the same exemption here.
+        passes_to_owner = not source.forces_row_security if source.oid in secured else to_owner
+        if passes_to_owner and source.owner != role:
+            for key in keys:
+                _set_owner(session, key, source.owner)
+
+
+def _with_row_security(session: Session, tables: Iterable[Table]) -> set[int]:
+    oids = [table.oid for table in tables]
+    return {oid for (oid,) in session.execute(ROW_SECURITY, [oids])}
+
+
+def _protections(key: RelationKey, source: Table, *, has_row_security: bool) -> list[sql.Composed]:
+    table = sql.Identifier(*key)
     comment = f"{COMMENT}{source.schema}.{source.name}"
-    statements = _grants(session, kept, sources)
-    for key in kept:
-        table = sql.Identifier(*key)
-        statements.append(forbid_writes(table))
-        statements.append(sql.SQL("COMMENT ON TABLE {} IS {}").format(table, comment))
-        if has_row_security:
-            statements.append(sql.SQL("ALTER TABLE {} ENABLE ROW LEVEL SECURITY").format(table))
-    run_together(session, statements)
-    # An owner is exempt from row security, and no privilege can give it the same exemption here.
+    statements = [forbid_writes(table), sql.SQL("COMMENT ON TABLE {} IS {}").format(table, comment)]
     if has_row_security:
-        to_owner = not source.forces_row_security
-    if to_owner:
-        for key in kept:
-            _set_owner(session, key, source.owner)
+        statements.append(sql.SQL("ALTER TABLE {} ENABLE ROW LEVEL SECURITY").format(table))
+    return statements
 
 
 def forbid_writes(table: sql.Identifier) -> sql.Composed:
@@ -98,23 +121,36 @@ def revoke_readers(session: Session, kept: Sequence[RelationKey], names: Iterabl
 
 def set_readers(session: Session, table: RelationKey, sources: Collection[Table]) -> None:
     """Make a table readable for the roles that can read all `sources`, and for no others."""
-    run_together(session, _grants(session, [table], sources))
+    run_together(session, _grants(session, [_Sharing([table], sources)]))
 
 
-def run_together(session: Session, statements: Iterable[sql.Composed]) -> None:
-    """Run statements in one round trip, because the user's tables are locked meanwhile."""
-    session.execute(sql.SQL("; ").join(statements))
+def _grants(session: Session, sharings: Sequence[_Sharing]) -> list[sql.Composed]:
+    """Return the statements that replace the privileges of kept tables, such as default ones."""
+    kept_names = []
+    source_oids = []
+    for kept, sources in sharings:
+        schema, _ = kept[0]
+        kept_names.append((schema, [name for _, name in kept]))
+        source_oids.append([[source.oid for source in sources]])
+    grantees = fetch_each(session, GRANTEES, kept_names)
+    readers = fetch_each(session, READERS, source_oids)
+    statements = []
+    for sharing, present, wanted in zip(sharings, grantees, readers, strict=True):
+        statements += _replacing_grants(
+            sharing.kept, [name for (name,) in present], [name for (name,) in wanted]
+        )
+    return statements
 
 
-def _grants(session: Session, kept: Sequence[RelationKey], sources: Collection[Table]) -> list[sql.Composed]:
-    """Return the statements that replace the privileges of tables in one schema, such as default ones."""
-    schema, names = kept[0][0], [name for _, name in kept]
+def _replacing_grants(
+    kept: Sequence[RelationKey], grantees: list[str], readers: list[str]
+) -> list[sql.Composed]:
+    """Return the statements that put `readers` in the place of `grantees`, whose names are already quoted."""
+    schema, _ = kept[0]
     tables = sql.SQL(", ").join(sql.Identifier(*key) for key in kept)
     statements = []
-    for (grantee,) in session.execute(GRANTEES, [schema, names]):
+    for grantee in grantees:
         statements.append(sql.SQL("REVOKE ALL ON {} FROM {} CASCADE").format(tables, sql.SQL(grantee)))
-    source_oids = [source.oid for source in sources]
-    readers = [name for (name,) in session.execute(READERS, [source_oids])]
     if "public" in readers:
         readers = ["public"]
     if readers:
@@ -127,8 +163,6 @@ def _grants(session: Session, kept: Sequence[RelationKey], sources: Collection[T
 
 def _set_owner(session: Session, table: RelationKey, owner: str) -> None:
     """Change an undo table's owner, if that role has or can be lent CREATE on the table's schema."""
-    if session.execute("SELECT current_user = %s", [owner]).fetchone() == (True,):
-        return
     schema, _ = table
     statement = "ALTER TABLE {table} OWNER TO {owner}"
     if is_undo_schema(schema):

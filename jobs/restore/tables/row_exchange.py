@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from psycopg import errors, sql
 
 from jobs.restore.tables import foreign_keys, journal, kept_access, move_rows, queries, sequences
+from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.exclusions import add_exclusions
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
@@ -96,12 +97,12 @@ def suspended(session: Session, tables: Iterable[Table], *lookups: str) -> Itera
     """
     values = {"oids": [table.oid for table in tables]}
     found = [row for query in lookups for row in session.execute(query, values)]
-    for statement, _ in found:
-        session.execute(statement)
+    run_together(session, [statement for statement, _ in found])
     yield
+    resuming = []
     for _, statements in found:
-        for statement in statements:
-            session.execute(statement)
+        resuming += statements
+    run_together(session, resuming)
 
 
 @dataclass(frozen=True)
@@ -242,7 +243,7 @@ class _Switch:
             for table, live in tables:
                 undo = self.new.undo_table(table)
                 had_rows += move_rows.save_undo_rows(self.session, live, undo, published=published)
-                kept_access.share_rows(self.session, [undo], self._as_locked[live.table.oid], to_owner=True)
+                kept_access.share_rows(self.session, {self._as_locked[live.table.oid]: [undo]}, to_owner=True)
             for table, live in tables:
                 if table not in self.incoming:
                     continue  # The table itself is about to be dropped.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 from psycopg import sql
 
+from jobs.restore.tables.batches import fetch_each, run_together
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.entry import Entry
@@ -18,6 +20,22 @@ SELECT s.seqincrement FROM pg_sequence s
 JOIN pg_class c ON c.oid = s.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE n.nspname = %s AND c.relname = %s AND has_sequence_privilege(s.seqrelid, 'SELECT')
 """
+# The application may have passed the position since it was read.
+ADVANCE = sql.SQL("""
+SELECT setval({name}::regclass, {value}, {is_called}) FROM {sequence}
+WHERE (last_value::numeric * {direction}, is_called) < (({value})::numeric * {direction}, {is_called})
+""")
+
+
+class _State(NamedTuple):
+    """A sequence's current position. `direction` is 1 if it ascends, and otherwise -1."""
+
+    position: SequencePosition
+    direction: int
+
+    def has_reached(self, other: SequencePosition) -> bool:
+        own = self.position
+        return (own.value * self.direction, own.is_called) >= (other.value * self.direction, other.is_called)
 
 
 def positions_in(entries: Iterable[Entry]) -> list[SequencePosition]:
@@ -29,46 +47,60 @@ def positions_in(entries: Iterable[Entry]) -> list[SequencePosition]:
     ]
 
 
-def furthest_positions(session: Session, positions: Iterable[SequencePosition]) -> list[SequencePosition]:
+def furthest_positions(session: Session, positions: Collection[SequencePosition]) -> list[SequencePosition]:
     """Return, for each sequence, the given or the current position, whichever is further ahead."""
-    return [_current_if_ahead(session, position) or position for position in positions]
+    states = _read_states(session, positions)
+    furthest = []
+    for position in positions:
+        state = states.get(position.key)
+        furthest.append(state.position if state and state.has_reached(position) else position)
+    return furthest
 
 
-def current_positions(session: Session, positions: Iterable[SequencePosition]) -> list[SequencePosition]:
+def current_positions(session: Session, positions: Collection[SequencePosition]) -> list[SequencePosition]:
     """Return the current positions of those of the sequences that exist and are readable."""
-    readable = [position.key for position in positions if session.execute(INCREMENT, position.key).fetchone()]
-    return [_read_position(session, key) for key in readable]
+    return [state.position for state in _read_states(session, positions).values()]
 
 
-def advance(session: Session, positions: Iterable[SequencePosition]) -> None:
+def advance(session: Session, positions: Collection[SequencePosition]) -> None:
     """Advance each sequence to its given position, unless it is already there or further ahead.
 
     Call this last, because a rollback does not undo setval().
     """
-    for position in behind(session, positions):
-        name = sql.Identifier(*position.key).as_string(session)
-        session.execute("SELECT setval(%s::regclass, %s, %s)", [name, position.value, position.is_called])
-
-
-def behind(session: Session, positions: Iterable[SequencePosition]) -> Iterator[SequencePosition]:
-    """Yield the positions that their sequences have not reached, if those exist and are readable."""
+    states = _read_states(session, positions)
+    statements = []
     for position in positions:
-        if session.execute(INCREMENT, position.key).fetchone() and not _current_if_ahead(session, position):
-            yield position
+        state = states.get(position.key)
+        if state and not state.has_reached(position):
+            sequence = sql.Identifier(*position.key)
+            statement = ADVANCE.format(
+                sequence=sequence,
+                name=sequence.as_string(session),
+                value=position.value,
+                is_called=position.is_called,
+                direction=state.direction,
+            )
+            statements.append(statement)
+    run_together(session, statements)
 
 
-def _current_if_ahead(session: Session, position: SequencePosition) -> SequencePosition | None:
-    """Return the sequence's current position unless it is behind `position`, missing or unreadable."""
-    found = session.execute(INCREMENT, position.key).fetchone()
-    if found is None:
-        return None
-    now = _read_position(session, position.key)
-    direction = 1 if found[0] > 0 else -1
-    ahead = (now.value * direction, now.is_called) >= (position.value * direction, position.is_called)
-    return now if ahead else None
+def behind(session: Session, positions: Collection[SequencePosition]) -> list[SequencePosition]:
+    """Return the positions that their sequences have not reached, if those exist and are readable."""
+    states = _read_states(session, positions)
+    return [one for one in positions if one.key in states and not states[one.key].has_reached(one)]
 
 
-def _read_position(session: Session, key: RelationKey) -> SequencePosition:
-    query = sql.SQL("SELECT last_value, is_called FROM {}").format(sql.Identifier(*key))
-    ((value, is_called),) = session.execute(query)
-    return SequencePosition(key, value, is_called)
+def _read_states(session: Session, positions: Collection[SequencePosition]) -> dict[RelationKey, _State]:
+    """Read those of the sequences that exist and are readable."""
+    keys = [position.key for position in positions]
+    directions = {}
+    for key, rows in zip(keys, fetch_each(session, INCREMENT, keys), strict=True):
+        for (increment,) in rows:
+            directions[key] = 1 if increment > 0 else -1
+    query = sql.SQL("SELECT last_value, is_called FROM {}")
+    results = run_together(session, [query.format(sql.Identifier(*key)) for key in directions])
+    states = {}
+    for key, result in zip(directions, results, strict=True):
+        ((value, is_called),) = result.rows
+        states[key] = _State(SequencePosition(key, value, is_called), directions[key])
+    return states

@@ -6,10 +6,11 @@ that the trigger missed is lost.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import queries
+from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
@@ -18,25 +19,28 @@ from pgbr.util.text import format_names, join_names
 
 REPACKED = "SELECT tgrelid FROM pg_trigger WHERE tgname = 'repack_trigger'"
 # PostgreSQL 14 marks the copy of a trigger on a partition as internal, like the triggers of constraints.
-ENABLED = """
+ENABLED = f"""
 SELECT DISTINCT tgname || CASE tgenabled WHEN 'A' THEN ' (ALWAYS)' WHEN 'R' THEN ' (REPLICA)' ELSE '' END
-FROM pg_trigger WHERE tgrelid = ANY (%s::oid[]) AND tgenabled <> 'D' AND tgname <> 'repack_trigger'
+FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
+WHERE {queries.PARTITIONS} AND tgenabled <> 'D' AND tgname <> 'repack_trigger'
 AND (NOT tgisinternal OR tgconstraint = 0) ORDER BY 1
-"""
+"""  # noqa: S608
 
 
-def describe_triggers(session: Session, table: Table) -> str:
-    """Return the names of all enabled triggers of a table and its partitions, or "" if there are none."""
-    oids = [one.oid for one in queries.with_partitions(session, [table])]
-    names = [name for (name,) in session.execute(ENABLED, [oids])]
-    return join_names(names, len(names)) if names else ""
+def describe_triggers(session: Session, tables: Sequence[Table]) -> dict[Table, str]:
+    """Return the names of the enabled triggers of each table that has any, including its partitions'."""
+    found = fetch_each(session, ENABLED, [[[table.oid]] for table in tables])
+    described = {}
+    for table, rows in zip(tables, found, strict=True):
+        if rows:
+            described[table] = join_names([name for (name,) in rows], len(rows))
+    return described
 
 
 def check_triggers(session: Session, tables: Iterable[Table]) -> Iterator[Finding]:
     """Name the triggers that do not fire when the rows of `tables` are replaced."""
-    for table in tables:
-        if names := describe_triggers(session, table):
-            yield Finding("ok", f"The triggers of {qualified_name(table.key)} will not fire: {names}")
+    for table, names in describe_triggers(session, list(tables)).items():
+        yield Finding("ok", f"The triggers of {qualified_name(table.key)} will not fire: {names}")
 
 
 def check_repack(session: Session, oids: Iterable[int] | None = None) -> Iterator[Finding]:
