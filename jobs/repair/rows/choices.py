@@ -65,6 +65,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         if staged.is_set:
             combine_changes(session, staged, policy.keep_columns)
         _refuse_second_time(staged, policy)
+        staying.find_similar(session, staged)
     return chosen
 
 

@@ -43,7 +43,8 @@ class Staged:
        - `groups`, from `groups`, if there are `group_ids`: the number of each change's group.
     3. Fitting. `fit_check.require_fit` removes the old columns in `fit.unfit`, or refuses the repair.
     4. Combining. `combining.combine_changes` leaves one change for each row of a set. `selected_columns`
-       are those that were `changed` before that.
+       are those that were `changed` before that. `staying.find_similar` then creates `similar` for the
+       staying rows, which is empty unless it `has_similar` ones.
     5. Planning, for which writers wait. `matching` adds the updates and deletes to `plan`, and `conflicts`
        checks them. `plan` then has a row for each change, in the form that it is to get, with:
 
@@ -71,6 +72,7 @@ class Staged:
     group_ids: dict[int, str] = field(default_factory=dict)
     is_cut: bool = False
     has_staying: bool = False
+    has_similar: bool = False
     has_unselected: bool = False
     has_doubted_keys: bool = False
     distrusts_keys: bool = False
@@ -111,6 +113,10 @@ class Staged:
     @property
     def staying(self) -> str:
         return f"pg_temp.pgbr_staying_{self.index}"
+
+    @property
+    def similar(self) -> str:
+        return f"pg_temp.pgbr_similar_{self.index}"
 
     @property
     def unselected(self) -> str:

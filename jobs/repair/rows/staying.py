@@ -18,7 +18,7 @@ from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-MAX_ROWS = 10_000  # on each side of the search for duplicates, which may run while writers wait
+MAX_ROWS = 10_000  # on each side of the search for duplicates
 
 
 def load(session: Session, staged: Staged, loader: Loader) -> None:
@@ -34,16 +34,35 @@ def add(session: Session, staged: Staged, numbers: str) -> None:
             FROM {staged.new} WHERE pgbr_n IN ({numbers}) LIMIT {MAX_ROWS}""")
 
 
+def find_similar(session: Session, staged: Staged) -> None:
+    """Record which staying rows resemble which deleted ones. This reads no live row, so it needs no lock."""
+    if not (staged.has_staying and staged.has_inserts):
+        return
+    hashed = f"SELECT pgbr_n, unnest({_likenesses(session, staged)}) AS hash"
+    # Each row has the numbers that share a hash, because the pairs of many equal rows would be too many.
+    found = session.execute(f"""
+        CREATE TEMPORARY TABLE {staged.similar} ON COMMIT DROP AS
+        WITH staying AS MATERIALIZED ({hashed} FROM {staged.staying} r), hashes AS (
+            SELECT *, true AS stays FROM staying UNION ALL
+            SELECT *, false FROM ({hashed} FROM (SELECT * FROM {staged.plan} LIMIT {MAX_ROWS}) r) AS deleted
+            WHERE hash IN (SELECT hash FROM staying)
+        )
+        SELECT DISTINCT array_agg(pgbr_n) FILTER (WHERE stays) AS staying,
+            array_agg(pgbr_n) FILTER (WHERE NOT stays) AS deleted
+        FROM hashes GROUP BY hash HAVING NOT bool_and(stays)""")
+    staged.has_similar = bool(found.rowcount)
+
+
 def warnings(session: Session, staged: Staged) -> Iterator[str]:
     """Mark the rows that resemble one that the finished plan inserts, and yield a warning about them."""
-    likenesses = _likenesses(session, staged) if staged.has_staying else ""
-    if not likenesses:
+    if not staged.has_similar:
         return
-    returning = f"SELECT * FROM {staged.plan} WHERE pgbr_action = 'insert' AND pgbr_conflict IS NULL"
+    returning = f"SELECT pgbr_n FROM {staged.plan} WHERE pgbr_action = 'insert' AND pgbr_conflict IS NULL"
     similar = session.execute(f"""
+        WITH members AS (SELECT ctid AS place, unnest(deleted) AS pgbr_n FROM {staged.similar})
         UPDATE {staged.staying} SET pgbr_replaces = true WHERE pgbr_n IN (
-            SELECT pgbr_n FROM (SELECT pgbr_n, unnest({likenesses}) AS hash FROM {staged.staying} r) AS s
-            WHERE hash IN (SELECT unnest({likenesses}) FROM ({returning} LIMIT {MAX_ROWS}) r))""").rowcount
+            SELECT unnest(staying) FROM {staged.similar}
+            WHERE ctid IN (SELECT place FROM members WHERE pgbr_n IN ({returning})))""").rowcount
     if similar:
         yield (
             f"Likely duplicates in {staged.live.name}: the rows that come back resemble "
@@ -70,17 +89,26 @@ def _destination(session: Session, staged: Staged) -> str:
 
 
 def _likenesses(session: Session, staged: Staged) -> str:
-    """Return an array of hashes of the row r, one of which a similar row shares, or "".
+    """Return an array of hashes of the row r, one of which a similar row shares.
 
     Saving a row again changes its key, its timestamps and perhaps one other value. Moving it keeps its id.
     """
     live = staged.live
     times = {one.name for one in live.columns if one.base_type.startswith("timestamp")}
     values = [name for name in staged.names if name not in times and [name] != live.key]
-    variants = [values]
-    if len(values) > max(2, len(live.key)) or not live.key:
-        variants = [values[:at] + values[at + 1 :] for at in range(len(values))]
-    if len(own_key := key_without_partitioning(session, live)) == 1:
-        variants.append(own_key)
-    hashes = [f"hashtextextended({as_text('r', names)}, {at})" for at, names in enumerate(variants) if names]
-    return f"ARRAY[{', '.join(hashes)}]" if hashes else ""
+    if len(values) > max(2, len(live.key)) or (len(values) > 1 and not live.key):
+        # A second XOR takes a column's hash out of the row's, which leaves a hash of all other columns.
+        each = ", ".join(_hash([name], seed) for seed, name in enumerate(values))
+        hashes = f"ARRAY(SELECT bit_xor(h.one) OVER () # h.one FROM unnest(ARRAY[{each}]) AS h (one))"
+    elif values and live.key:
+        hashes = f"ARRAY[{_hash(values, 0)}]"
+    else:
+        hashes = "ARRAY[]::bigint[]"
+    own_key = key_without_partitioning(session, live)
+    if len(own_key) == 1:
+        hashes += f" || {_hash(own_key, -1)}"
+    return hashes
+
+
+def _hash(names: list[str], seed: int) -> str:
+    return f"hashtextextended({as_text('r', names)}, {seed})"
