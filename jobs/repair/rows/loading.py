@@ -75,6 +75,8 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
         analyze(session, staged)
         with sets.hashed_joins(session):
             _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
+        if not has_rows(session, staged.plan):
+            session.execute(f"TRUNCATE {staged.plan}")  # Otherwise, each scan under the lock reads dead rows.
     describe_changes(session, staged)
     return staged
 

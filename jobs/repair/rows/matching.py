@@ -120,7 +120,8 @@ def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> st
 
 def _state(staged: Staged, name: str, *, is_kept: bool, is_counter: bool) -> str:
     """Return the expression for what an update does with one column."""
-    is_back = same_text("l", "o", [name])
+    is_back = staged.same_value("l", "o", name)
+    was_left = staged.same_value("o", "n", name)
     if name in staged.adjusted:
         after_later_write = (
             f"CASE WHEN {_adjusted(staged, name)} IS NULL THEN {CANNOT_ADJUST} ELSE {ADJUST} END"
@@ -132,8 +133,8 @@ def _state(staged: Staged, name: str, *, is_kept: bool, is_counter: bool) -> str
     else:
         after_later_write = f"CASE WHEN {is_back} THEN {LEAVE} ELSE {CHANGED_LATER} END"
     is_fixed = any(column.name == name and column.always_identity for column in staged.columns)
-    return f"""CASE WHEN o.pgbr_n IS NULL OR l.pgbr_tid IS NULL OR {same_text("o", "n", [name])} THEN {LEAVE}
-        WHEN {same_text("l", "n", [name])} THEN {IDENTITY if is_fixed else SET}
+    return f"""CASE WHEN o.pgbr_n IS NULL OR l.pgbr_tid IS NULL OR {was_left} THEN {LEAVE}
+        WHEN {staged.same_value("l", "n", name)} THEN {IDENTITY if is_fixed else SET}
         ELSE {after_later_write} END"""
 
 

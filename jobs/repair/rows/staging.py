@@ -18,6 +18,11 @@ from pgbr.util.text import quote_identifier
 
 COPY_BYTES = 1 << 18
 NO_CONFLICT = 2**31 - 1
+# Equal values of these types are identical, unlike the numerics 1.0 and 1.00.
+EXACT_TYPES = frozenset({
+    "smallint", "integer", "bigint", "boolean", "uuid", "date",
+    "timestamp with time zone", "timestamp without time zone",
+})  # fmt: skip
 
 # Loads one part of the table at an index of `Changes.tables` into a table, given with its column list.
 Loader = Callable[[int, Part, str], None]
@@ -184,6 +189,13 @@ class Staged:
         # OFFSET lets a join on the key and the commit use both. One key may have thousands of changes.
         return f"(SELECT r.*, c.pgbr_commit FROM {rows} r JOIN {self.commits} c USING (pgbr_n) OFFSET 0)"
 
+    def same_value(self, one: str, other: str, name: str) -> str:
+        """Return `same_text` for one column, without the slow conversion to text if its type allows."""
+        if any(column.name == name and column.base_type in EXACT_TYPES for column in self.columns):
+            quoted = quote_identifier(name)
+            return f"({one}.{quoted} IS NOT DISTINCT FROM {other}.{quoted})"
+        return same_text(one, other, [name])
+
     def updates_any(self, names: Iterable[str]) -> bool:
         """Return whether an update may change one of these columns."""
         generated = [column.name for column in self.columns if column.generated and self.changed]
@@ -195,7 +207,7 @@ def describe_changes(session: Session, staged: Staged) -> None:
     old, new = staged.old, staged.new
     analyze(session, staged)
     pair = f"{old} o WHERE o.pgbr_n = n.pgbr_n"
-    differences = ", ".join(f"bool_or(NOT {same_text('o', 'n', [name])})" for name in staged.names)
+    differences = ", ".join(f"bool_or(NOT {staged.same_value('o', 'n', name)})" for name in staged.names)
     differs = session.execute(f"SELECT {differences} FROM {new} n JOIN {old} o USING (pgbr_n)").fetchone()
     staged.changed = [name for name, differ in zip(staged.names, differs or (), strict=True) if differ]
     staged.has_inserts = has_rows(session, staged.plan)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import product
 from typing import NamedTuple
@@ -73,7 +74,8 @@ def write_rows(
     preparations: list[str] = []
     for writer in writers:
         preparations += writer.preparations(published)
-    run_together(session, preparations)
+    with _fetching_by_position(session, tables):
+        run_together(session, preparations)
     family = queries.with_partitions(session, [staged.live.table for staged in tables])
     watched = _watched_oids(session, family, references)
     steps: list[_Step] = []
@@ -81,7 +83,10 @@ def write_rows(
         steps += writer.steps()
     if steps:
         before = _changed_rows(session, watched)
-        with suspended(session, family if is_locked else [], TRIGGERS, RULES):
+        with (
+            suspended(session, family if is_locked else [], TRIGGERS, RULES),
+            _fetching_by_position(session, tables),
+        ):
             counts_match = _run_steps(session, steps)
         # The statistics also count what a foreign key's action has changed.
         planned = sum(table.updated + table.deleted for table in report.tables)
@@ -90,6 +95,20 @@ def write_rows(
     kept = {writer.staged.live.table: writer.undo_keys + writer.skipped_keys for writer in writers}
     kept_access.share_rows(session, kept)
     return [writer.description() for writer in writers]
+
+
+@contextmanager
+def _fetching_by_position(session: Session, tables: Sequence[Staged]) -> Iterator[None]:
+    """Make the server fetch just the planned rows, in the order of their pages.
+
+    A hash join would read the whole table, and then return to each page once for every batch that it spills.
+    """
+    if any(staged.live.table.kind == "p" and (staged.changed or staged.has_deletes) for staged in tables):
+        yield  # Each position would be tried in every partition.
+        return
+    session.execute("SET LOCAL enable_seqscan = off")
+    yield
+    session.execute("RESET enable_seqscan")
 
 
 def _watched_oids(
@@ -170,7 +189,7 @@ class _Writer:
         """Yield the statements that create the undo tables, and save the rows that are known already."""
         create = f"CREATE {'UNLOGGED' if published else ''} TABLE"
         yield f"""{create} {self.before} AS SELECT p.pgbr_n, {self._saved("t")}
-            FROM {self._planned("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
+            FROM {self._by_position("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
         yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {self._planned('update')}"
         if self.skipped_keys:
             staged, (old, new) = self.staged, map(quoted, self.skipped_keys)
@@ -185,7 +204,7 @@ class _Writer:
         staged, counts, ready = self.staged, self.counts, "true"
         live, prefix = staged.live, f"step_{staged.index}"
         if counts.deleted:
-            statement = f"DELETE FROM {live.source} t USING {self._planned('delete')} WHERE {SAME_ROW}"
+            statement = f"DELETE FROM {live.source} t USING {self._by_position('delete')} WHERE {SAME_ROW}"
             yield _Step(f"{prefix}_d", f"{statement} RETURNING 1", counts.deleted)
             ready += f" AND (SELECT count(*) FROM {prefix}_d) > 0"
         if counts.updated:
@@ -193,7 +212,7 @@ class _Writer:
                 one.name for one in staged.stored if one.name in staged.changed and not one.always_identity
             ]
             values = f"({column_list(names)}) = ROW({', '.join(qualified('p', names))})"
-            statement = f"UPDATE {live.source} t SET {values} FROM {self._planned('update')}"
+            statement = f"UPDATE {live.source} t SET {values} FROM {self._by_position('update', names=names)}"
             statement += f" WHERE {SAME_ROW} AND {ready}"
             yield _Step(f"{prefix}_u", f"{statement} RETURNING 1", counts.updated)
             ready += f" AND (SELECT count(*) FROM {prefix}_u) > 0"
@@ -221,6 +240,11 @@ class _Writer:
         return (
             f"(SELECT * FROM {self.staged.plan} WHERE pgbr_conflict IS NULL AND pgbr_action IN ({listed})) p"
         )
+
+    def _by_position(self, *actions: str, names: Sequence[str] = ()) -> str:
+        """Return the planned rows p in the order of their live pages, with only the columns `names`."""
+        columns = column_list(["pgbr_n", "pgbr_leaf", "pgbr_tid", *names])
+        return f"(SELECT {columns} FROM {self._planned(*actions)} ORDER BY pgbr_tid) p"
 
     def _saved(self, alias: str) -> str:
         """Return the columns of an undo table. Other types become text, so that they can still be dropped."""
