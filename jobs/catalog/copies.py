@@ -187,16 +187,32 @@ def abandoned_copies() -> QuerySet[BackupCopy]:
 def recheck_after_lost_lease(store: Store, storage_id: UUID, key: str) -> None:
     """Check that this worker did not delete a valid backup copy after its lease had expired.
 
-    A copy at `key` may have become valid while this worker was paused. If its file is gone, it is marked as
-    corrupt, and is recreated if another copy exists. Normally there is no such row, and the storage is not
-    contacted.
+    A copy at `key` may have become valid while this worker was paused. If one of its files is gone, it is
+    marked as corrupt, and is recreated if another copy exists. Normally there is no such row, and the storage
+    is not contacted.
     """
     for copy in BackupCopy.objects.filter(storage_id=storage_id, storage_key=key, state=CopyState.GOOD):
         try:
             store.stat(key)
+            _require_sidecars(store, copy)
         except ObjectMissing as error:
             message = f"{error} It was deleted by a worker that resumed after its lease had expired."
             log.warning("%s", message, extra={"job": copy.backup_id})
             mark_corrupt(copy.id, message)
         except StoreError:
             request_verification([copy.id])
+
+
+def _require_sidecars(store: Store, copy: BackupCopy) -> None:
+    """Raise `ObjectMissing` if a copy lacks its globals or its manifest, and the copier can replace them."""
+    if copy.has_globals:
+        try:
+            store.stat(globals_key(copy.storage_key))
+        except ObjectMissing:
+            if any(other.has_globals and other != copy for other in good_copies(copy.backup)):
+                raise
+            # The dump must stay usable, so the loss is only reported.
+            request_verification([copy.id])
+            return
+    if copy.backup.manifest is not None:
+        store.stat(manifest_key(copy.storage_key))

@@ -318,7 +318,11 @@ def _delete_copy(copy: BackupCopy) -> bool:
         if until is None:
             if not _fence(copy).exists():
                 return False
-            _delete_objects(store, copy)
+            try:
+                _delete_objects(store, copy)
+            except StoreError:  # Some of the objects may be gone.
+                recheck_after_lost_lease(store, copy.storage_id, copy.storage_key)
+                raise
     except (StoreError, CannotDecrypt) as error:
         log.warning("could not delete %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
         pause = backoff_delay(copy.attempts, first=MIN_BACKOFF_SECONDS, longest=MAX_BACKOFF_SECONDS)

@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, QuerySet
+from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 from django.db.utils import Error
 
@@ -97,12 +97,7 @@ class CopyLease:
 
         Also return True if the metadata database cannot be queried.
         """
-        try:
-            with release_connection():
-                rows = BackupCopy.objects.filter(storage_id=storage_id, storage_key=key)
-                return rows.exclude(claim_id=self.claim_id).exists()
-        except Error:
-            return True
+        return is_recorded(storage_id, key, ~Q(claim_id=self.claim_id))
 
     def write(self, **values: Any) -> None:
         """Update the copy's row. Raise `LeaseLost` if the lease is no longer held."""
@@ -130,6 +125,15 @@ class CopyLease:
                 return
             except Error as error:  # The claim is checked once the database is reachable again.
                 log.warning("could not renew the lease of a copy: %s", str(error).strip())
+
+
+def is_recorded(storage_id: UUID, key: str, *conditions: Q) -> bool:
+    """Return whether a copy at `key` meets the conditions, or True if the metadata database cannot tell."""
+    try:
+        with release_connection():
+            return BackupCopy.objects.filter(*conditions, storage_id=storage_id, storage_key=key).exists()
+    except Error:
+        return True
 
 
 def claim_next_copy() -> CopyLease | None:

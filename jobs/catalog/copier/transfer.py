@@ -12,7 +12,7 @@ from uuid import UUID
 from django.db.models.functions import Coalesce, Now
 
 from jobs.catalog import copies
-from jobs.catalog.copier.lease import CopyLease
+from jobs.catalog.copier.lease import CopyLease, is_recorded
 from jobs.catalog.copier.same_location import KeyOccupied, Location, same_location_error
 from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, encode_manifest
 from jobs.catalog.storages import requires_encryption, store_for
@@ -26,6 +26,7 @@ from pgbr.storage.base import (
     Store,
     StoreError,
     StoreInterrupted,
+    Writer,
     limit_chunks,
 )
 from pgbr.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key
@@ -261,12 +262,11 @@ class Transfer:
             on_token=lambda token: self.lease.write(upload_token=token),
             stop=self.lease.should_stop,
         ) as writer:
-            writer.relied_on = lambda: self.lease.is_taken_over(self.storage_id, self.key)
             for chunk in source.read(stop=self.lease.should_stop):
                 writer.write(chunk)
             self.lease.renew()
             self._require_permitted()
-            writer.commit()
+            self._commit(writer)
         self.written_keys.append(self.key)
         if not writer.verified and (problem := self._read_back_mismatch()):
             self.delete_written()
@@ -274,6 +274,20 @@ class Transfer:
                 f"{self.store.name}, {self.key}: the copy failed verification after it was written "
                 f"({problem}). It was deleted. Check the storage."
             )
+
+    def _commit(self, writer: Writer) -> None:
+        """Commit one of the copy's files. After a failure, keep the file if another attempt may accept it.
+
+        All attempts write to the same keys, and accept an intact file that they find there.
+        """
+        writer.relied_on = lambda: self.lease.is_taken_over(self.storage_id, self.key)
+        try:
+            writer.commit()
+        except StoreError as error:
+            if error.transient:
+                # During an outage, a deletion could arrive after the next attempt has accepted the file.
+                writer.relied_on = lambda: is_recorded(self.storage_id, self.key)
+            raise
 
     def _read_back_mismatch(self) -> str | None:
         """Read the stored object back and describe how it differs, or return None if it is intact."""
@@ -332,7 +346,9 @@ class Transfer:
     def _put(self, key: str, content: bytes) -> None:
         self.lease.renew()
         try:
-            self.store.put_bytes(key, content, stop=self.lease.should_stop)
+            with self.store.writer(key, size_hint=len(content), stop=self.lease.should_stop) as writer:
+                writer.write(content)
+                self._commit(writer)
         except AlreadyExists as error:
             if not self._has_content(key, content):
                 raise KeyOccupied(

@@ -248,6 +248,8 @@ class _Round:
             store.discard_all(key)
         is_verified = False
         with suppress(AlreadyExists), store.writer(key, size_hint=file.size) as writer:
+            # Even if the commit fails here, another worker may find the file intact and record it.
+            writer.relied_on = lambda: True
             for chunk in iter(partial(spool.read, CHUNK_BYTES), b""):
                 writer.write(chunk)
             writer.commit()

@@ -137,6 +137,28 @@ def test_server_page_shows_how_far_the_copy_reaches(server, superuser, client):
     assert f"{day(4):%Y-%m-%d %H:%M:%S} UTC; 1 WAL file not copied" in page
 
 
+def test_stalled_worker_does_not_delete_wal_that_its_successor_accepted(server, second, monkeypatch):
+    publish = LocalWriter._publish
+
+    def fail_late(writer):
+        publish(writer)
+        if writer._key.endswith(".zst"):
+            monkeypatch.setattr(LocalWriter, "_publish", publish)
+            SecondCopy.objects.update(leased_until=Now())
+            copy()
+            assert reach(server) == days(1.5, 5)
+            raise StoreError("The disk did not answer.")
+
+    copy()
+    put_wal(server, 4, 5, 5, timeline=2)
+    monkeypatch.setattr(LocalWriter, "_publish", fail_late)
+    copy()
+    assert LocalWriter._publish is publish
+    assert reach(server) == days(1.5, 5)
+    file = segment(server, 4)
+    assert copy_path(second, file).read_bytes() == copy_path(server.storage, file).read_bytes()
+
+
 def test_outage_is_reported_and_the_copy_catches_up(server, second):
     copy()
     disk = Path(second.folder).rename(second.folder + "-unmounted")

@@ -17,6 +17,7 @@ from jobs.catalog import deletion, trash
 from jobs.catalog.copier import lease
 from jobs.catalog.copier.lease import claim_next_copy
 from jobs.catalog.copier.task import copy_due
+from jobs.catalog.copier.transfer import Transfer
 from jobs.catalog.storages import store_for
 from jobs.metadata import connections
 from jobs.models import BackupCopy, BackupJob, Storage
@@ -118,13 +119,13 @@ def test_backup_deleted_or_trashed_while_being_copied_leaves_no_copied_file(
     """`late`: when all bytes were sent and the object is there, but not the verdict."""
     copy = planned(stored(content(3_000_000)), nas)
     if late:
-        honest = LocalStore.put_bytes
+        honest = Transfer._put
 
-        def put(self: LocalStore, key: str, *of: Any, **more: Any) -> None:
+        def put(self: Transfer, key: str, *of: Any, **more: Any) -> None:
             honest(self, key, *of, **more)
             gone(how, copy)
 
-        monkeypatch.setattr(LocalStore, "put_bytes", put)
+        monkeypatch.setattr(Transfer, "_put", put)
     else:
         during(monkeypatch, lambda: gone(how, copy))
     assert copy_due() == 0
@@ -153,7 +154,7 @@ def test_copier_whose_lease_expired_leaves_its_successors_copy_intact(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch, late: bool
 ) -> None:
     """The first one slept past its lease: the second has made the copy when it wakes up."""
-    copy, honest = planned(stored(content(3_000_000)), nas), LocalStore.put_bytes
+    copy, honest = planned(stored(content(3_000_000)), nas), Transfer._put
     taken: list[int] = []
 
     def overtake() -> None:
@@ -161,13 +162,13 @@ def test_copier_whose_lease_expired_leaves_its_successors_copy_intact(
         due(copy)
         taken.append(copy_due())
 
-    def put(self: LocalStore, key: str, *of: Any, **more: Any) -> None:
+    def put(self: Transfer, key: str, *of: Any, **more: Any) -> None:
         honest(self, key, *of, **more)
         if key.endswith(".json"):
             overtake()
 
     if late:
-        monkeypatch.setattr(LocalStore, "put_bytes", put)
+        monkeypatch.setattr(Transfer, "_put", put)
     else:
         during(monkeypatch, overtake)
     assert copy_due() == 0
@@ -205,16 +206,16 @@ def test_copy_row_is_kept_if_removing_its_files_fails(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = planned(stored(), nas)
-    honest = LocalStore.put_bytes
+    honest = Transfer._put
 
-    def put(self: LocalStore, key: str, *of: Any, **more: Any) -> None:
+    def put(self: Transfer, key: str, *of: Any, **more: Any) -> None:
         honest(self, key, *of, **more)
         gone("trashed", copy)
 
     def refuse(self: LocalStore, key: str) -> None:
         raise StoreError("read-only by now")
 
-    monkeypatch.setattr(LocalStore, "put_bytes", put)
+    monkeypatch.setattr(Transfer, "_put", put)
     monkeypatch.setattr(LocalStore, "delete", refuse)
     assert copy_due() == 0
     assert BackupCopy.objects.filter(id=copy.id).exists()  # whoever empties the trash finds the objects by it
