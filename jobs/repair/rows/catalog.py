@@ -29,12 +29,13 @@ REFERS_BY_NAME = """attname ~ '(_id|Id)$'
 AND lower(regexp_replace(attname, '(_id|Id)$', '')) IN (lower(t.relname), rtrim(lower(t.relname), 's'))
 AND NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = c.oid AND attnum = ANY (conkey))
 """
-# The type of the column a, followed by the base type of each domain.
+# The type of the column a, followed by the base type of each domain. LIMIT forces an index lookup, where a
+# join would read all types for every column.
 TYPE_CHAIN = """
 WITH RECURSIVE chain (oid, typmod, depth) AS (
     SELECT a.atttypid, a.atttypmod, 0
-    UNION ALL SELECT typbasetype, typtypmod, depth + 1 FROM chain JOIN pg_type USING (oid)
-    WHERE typtype = 'd')
+    UNION ALL SELECT typbasetype, typtypmod, depth + 1 FROM chain,
+        LATERAL (SELECT * FROM pg_type WHERE oid = chain.oid AND typtype = 'd' LIMIT 1) AS domain)
 """
 COLUMNS = f"""
 SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE.format("a.attcollation")},
@@ -91,6 +92,7 @@ FROM pg_attribute a, LATERAL ({TYPE_CHAIN}
     UNION ALL SELECT typname || ' NOT NULL', 'num_nulls(value) = 0' FROM chain JOIN pg_type USING (oid)
     WHERE typnotnull) AS d (name, expression)
 WHERE attrelid = %(oid)s AND attnum > 0 AND NOT attisdropped
+AND (SELECT typtype FROM pg_type WHERE oid = a.atttypid) = 'd'
 """
 FOREIGN_KEYS = f"""
 SELECT k.conname::text, {foreign_keys.OPERATORS.format("conpfeqop")},

@@ -171,7 +171,8 @@ class Staged:
         """The columns that were added after the changes' whole rows were read."""
         if not self.changes.whole_rows:
             return []
-        return [column for column in self.stored if column.name not in self.names]
+        names = set(self.names)
+        return [column for column in self.stored if column.name not in names]
 
     @property
     def rows(self) -> str:
