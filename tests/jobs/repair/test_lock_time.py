@@ -209,7 +209,7 @@ def test_a_sequence_that_passes_its_position_meanwhile_is_not_set_back(shop, mon
     with shop.connect() as session:
 
         def overtaken(query, *arguments):
-            if "setval" in str(query):
+            if "setval" in str(query) and "busy" in str((query, arguments)):
                 shop.run(f"SELECT setval('busy', {9 * step})")
             return execute(session, query, *arguments)
 
