@@ -9,7 +9,7 @@ from psycopg import sql
 from jobs.repair.rows.catalog import LiveColumn, as_text, column_list, same_text
 from jobs.repair.rows.column_types import adjusted_value
 from jobs.repair.rows.reasons import DELETED_LATER, NOT_FOUND, REWRITTEN
-from jobs.repair.rows.staging import NO_CONFLICT, Staged
+from jobs.repair.rows.staging import NO_CONFLICT, Staged, same_value
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -120,8 +120,9 @@ def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> st
 
 def _state(staged: Staged, name: str, *, is_kept: bool, is_counter: bool) -> str:
     """Return the expression for what an update does with one column."""
-    is_back = staged.same_value("l", "o", name)
-    was_left = staged.same_value("o", "n", name)
+    column = next(one for one in staged.columns if one.name == name)
+    is_back = same_value("l", "o", column)
+    was_left = same_value("o", "n", column)
     if name in staged.adjusted:
         after_later_write = (
             f"CASE WHEN {_adjusted(staged, name)} IS NULL THEN {CANNOT_ADJUST} ELSE {ADJUST} END"
@@ -132,9 +133,8 @@ def _state(staged: Staged, name: str, *, is_kept: bool, is_counter: bool) -> str
         after_later_write = f"CASE WHEN {is_back} THEN {NUMBER_IS_BACK} ELSE {CHANGED_LATER} END"
     else:
         after_later_write = f"CASE WHEN {is_back} THEN {LEAVE} ELSE {CHANGED_LATER} END"
-    is_fixed = any(column.name == name and column.always_identity for column in staged.columns)
     return f"""CASE WHEN o.pgbr_n IS NULL OR l.pgbr_tid IS NULL OR {was_left} THEN {LEAVE}
-        WHEN {staged.same_value("l", "n", name)} THEN {IDENTITY if is_fixed else SET}
+        WHEN {same_value("l", "n", column)} THEN {IDENTITY if column.always_identity else SET}
         ELSE {after_later_write} END"""
 
 

@@ -190,17 +190,18 @@ class Staged:
         # OFFSET lets a join on the key and the commit use both. One key may have thousands of changes.
         return f"(SELECT r.*, c.pgbr_commit FROM {rows} r JOIN {self.commits} c USING (pgbr_n) OFFSET 0)"
 
-    def same_value(self, one: str, other: str, name: str) -> str:
-        """Return `same_text` for one column, without the slow conversion to text if its type allows."""
-        if any(column.name == name and column.base_type in EXACT_TYPES for column in self.columns):
-            quoted = quote_identifier(name)
-            return f"({one}.{quoted} IS NOT DISTINCT FROM {other}.{quoted})"
-        return same_text(one, other, [name])
-
     def updates_any(self, names: Iterable[str]) -> bool:
         """Return whether an update may change one of these columns."""
         generated = [column.name for column in self.columns if column.generated and self.changed]
         return not {*self.changed, *generated}.isdisjoint(names)
+
+
+def same_value(one: str, other: str, column: LiveColumn) -> str:
+    """Return `same_text` for one column, without the slow conversion to text if its type allows."""
+    if column.base_type in EXACT_TYPES:
+        name = quote_identifier(column.name)
+        return f"({one}.{name} IS NOT DISTINCT FROM {other}.{name})"
+    return same_text(one, other, [column.name])
 
 
 def describe_changes(session: Session, staged: Staged) -> None:
@@ -208,7 +209,8 @@ def describe_changes(session: Session, staged: Staged) -> None:
     old, new = staged.old, staged.new
     analyze(session, staged)
     pair = f"{old} o WHERE o.pgbr_n = n.pgbr_n"
-    differences = ", ".join(f"bool_or(NOT {staged.same_value('o', 'n', name)})" for name in staged.names)
+    columns = {column.name: column for column in staged.columns}
+    differences = ", ".join(f"bool_or(NOT {same_value('o', 'n', columns[name])})" for name in staged.names)
     differs = session.execute(f"SELECT {differences} FROM {new} n JOIN {old} o USING (pgbr_n)").fetchone()
     staged.changed = [name for name, differ in zip(staged.names, differs or (), strict=True) if differ]
     staged.has_inserts = has_rows(session, staged.plan)
