@@ -302,6 +302,21 @@ def period(result: Result) -> list[str]:
     ]
 
 
+def repair_cost(result: Result) -> list[str]:
+    facts = result["facts"]
+    heads = {"case": "Repair", "what": "Measurement", "ours": "pgbr"}
+    if facts["other"]:
+        heads |= {"other": f"pgbr at `{facts['other']}`", "ratio": "Ratio"}
+    rows = [[row[column] for column in heads] for row in _rows(result, "Costs")]
+    return [
+        f"Each repair ran once, in a new worker, on PostgreSQL {facts['server']}. Checksums verified the "
+        "rows. Single rows belong to a table like pgbench's accounts, which fills the database. The stated "
+        "WAL lies between the base backup and the checkpoint before the mistake. Round trips are the longest "
+        "wait of a writer, divided by the delay that a proxy adds.",
+        markdown(list(heads.values()), rows),
+    ]
+
+
 def access(result: Result) -> list[str]:
     facts = result["facts"]
     times = [f"{_seconds(row['seconds'])} {row['case']}" for row in _rows(result, "Median times")]
@@ -461,6 +476,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "row_history": ("Row history", row_history),
     "repair": ("Reverting a transaction", repair),
     "period": ("Reverting a period", period),
+    "repair_cost": ("The cost of a repair", repair_cost),
     "storages": ("Azure and SFTP", storages),
     "startup": ("Starting a command", startup),
     "idle": ("Idle memory and CPU", idle),

@@ -8,17 +8,20 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from bench.installation import LONGEST_JOB
 from tests.workers import CHECKOUT, INHERITED
 
 SAMPLE_SECONDS = 0.2
+
+Value = TypeVar("Value")
 
 
 @dataclass
@@ -57,43 +60,69 @@ class Instance:
         """Return a completed base backup's job. If one is running, that is the one."""
         return self.result("enqueue_base_backup", "source", "--wait", *options)
 
-    @contextmanager
-    def scratch_samples(self) -> Iterator[list[int]]:
+    def scratch_samples(self) -> AbstractContextManager[list[int]]:
         """Yield a list that collects by how many bytes the scratch directory has grown."""
-        folder, done = self.home / "scratch", threading.Event()
-        before, samples = allocated_bytes(folder), [0]
+        return growth_samples(self.home / "scratch")
 
-        def sample() -> None:
-            while not done.wait(SAMPLE_SECONDS):
-                samples.append(allocated_bytes(folder) - before)
-
-        thread = threading.Thread(target=sample)
-        thread.start()
-        try:
-            yield samples
-        finally:
-            done.set()
-            thread.join()
+    @contextmanager
+    def working(self) -> Iterator[None]:
+        """Run a new worker during the block."""
+        with (
+            (self.home.parent / "worker.log").open("a") as log,
+            self.start("runworker", stdout=log, stderr=log) as worker,
+        ):
+            self.worker = worker.pid
+            try:
+                yield
+            finally:
+                worker.terminate()
 
 
 @contextmanager
-def running_instance(checkout: Path = CHECKOUT, /, **variables: str) -> Iterator[Instance]:
-    """Yield a new instance of a checkout's code, with these environment variables."""
-    with tempfile.TemporaryDirectory(prefix="pgbr-b-") as name, Path(name, "worker.log").open("w") as log:
+def new_instance(checkout: Path = CHECKOUT, /, **variables: str) -> Iterator[Instance]:
+    """Yield a new instance of a checkout's code, with these environment variables and without a worker."""
+    with tempfile.TemporaryDirectory(prefix="pgbr-b-") as name:
         folder = Path(name)
         folder.chmod(0o755)
         instance = Instance(folder / "home", variables=variables, checkout=checkout)
         try:
             instance.run("migrate")
             instance.run("login_link")  # This creates the first user.
-            with instance.start("runworker", stdout=log, stderr=log) as worker:
-                instance.worker = worker.pid
-                try:
-                    yield instance
-                finally:
-                    worker.terminate()
+            yield instance
         finally:
             instance.run("embedded_db", "stop")
+
+
+@contextmanager
+def running_instance(checkout: Path = CHECKOUT, /, **variables: str) -> Iterator[Instance]:
+    """Yield a new instance with a running worker."""
+    with new_instance(checkout, **variables) as instance, instance.working():
+        yield instance
+
+
+@contextmanager
+def sampled(read: Callable[[], Value]) -> Iterator[list[Value]]:
+    """Yield a list that collects the results of `read` while the block runs."""
+    done = threading.Event()
+    samples = [read()]
+
+    def sample() -> None:
+        while not done.wait(SAMPLE_SECONDS):
+            samples.append(read())
+
+    with ThreadPoolExecutor(1) as pool:
+        sampler = pool.submit(sample)
+        try:
+            yield samples
+        finally:
+            done.set()
+        sampler.result()
+
+
+def growth_samples(folder: Path) -> AbstractContextManager[list[int]]:
+    """Yield a list that collects by how many bytes a directory has grown."""
+    before = allocated_bytes(folder)
+    return sampled(lambda: max(allocated_bytes(folder) - before, 0))
 
 
 def job_seconds(job: dict[str, Any], since: str = "started_at") -> float:

@@ -1,7 +1,9 @@
-"""The source server of `bench.large` and `bench.pgbackrest`."""
+"""The source server of `bench.large`, `bench.repair_cost` and `bench.pgbackrest`."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import psycopg
@@ -31,10 +33,17 @@ def query(source: TestServer, *statements: Any) -> Any:
 
 def fill(source: TestServer, megabytes: int, **settings: str) -> None:
     """Fill the database "source" quickly, then restart with PostgreSQL's defaults and `settings`."""
+    with loading(source, **settings) as url:
+        data.fill(url, megabytes)
+
+
+@contextmanager
+def loading(source: TestServer, **settings: str) -> Iterator[str]:
+    """Create the database "source", and yield its URL while the server has settings for fast loading."""
     url = source.create_database("source")
     source.execute(GRANT_PRIVILEGES)
     _restart(source, {"wal_level": "minimal", "max_wal_senders": "0", "maintenance_work_mem": "256MB"})
-    data.fill(url, megabytes)
+    yield url
     _restart(source, DEFAULT_SETTINGS | settings)
 
 

@@ -13,7 +13,7 @@ import itertools
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from statistics import median
 from threading import Event
@@ -146,18 +146,23 @@ def cause_accident(place: Installation, server: PitrServer, rows: int) -> Accide
     return Accident(place, server, Transaction.from_row(recorded.latest("time")), checksum)
 
 
-@contextmanager
-def writing(place: Installation) -> Iterator[list[float]]:
+def writing(place: Installation) -> AbstractContextManager[list[float]]:
     """Insert orders one by one while the block runs, and yield the list of their durations."""
+    return inserting(place.server.url("source"), WRITE)
+
+
+@contextmanager
+def inserting(url: str, statement: str, pause: float = WRITE_PAUSE) -> Iterator[list[float]]:
+    """Run `statement` for the ids -1, -2 and so on during the block, and yield the list of its durations."""
     done, waits = Event(), []
 
     def write() -> None:
-        with psycopg.connect(place.server.url("source"), autocommit=True) as conn:
+        with psycopg.connect(url, autocommit=True) as conn:
             for number in itertools.count(-1, -1):
                 started = time.monotonic()
-                conn.execute(WRITE, [number])
+                conn.execute(statement, [number])
                 waits.append(time.monotonic() - started)
-                if done.wait(WRITE_PAUSE):
+                if done.wait(pause):
                     return
 
     with ThreadPoolExecutor(1) as pool:

@@ -111,15 +111,20 @@ def conclude(
     for aim in aims:
         print(f"\n{aim.what}: {aim.reached}, target {aim.aim}: {'met' if aim.met else 'MISSED'}")
     if file is not None:
-        content = {
-            "bench": bench,
-            "at": datetime.now(UTC).isoformat(timespec="minutes"),
-            "machine": where,
-            "facts": facts,
-            "aims": [asdict(aim) for aim in aims],
-            "sections": [_as_json(section) for section in sections],
-        }
-        file.write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
+        save(bench, sections, aims, file, **facts)
+
+
+def save(bench: str, sections: Sequence[Section], aims: Sequence[Aim], file: Path, **facts: Any) -> None:
+    """Write a benchmark's results as JSON."""
+    content = {
+        "bench": bench,
+        "at": datetime.now(UTC).isoformat(timespec="minutes"),
+        "machine": machine(),
+        "facts": facts,
+        "aims": [asdict(aim) for aim in aims],
+        "sections": [_as_json(section) for section in sections],
+    }
+    file.write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
 
 
 def machine() -> dict[str, Any]:

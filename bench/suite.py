@@ -63,6 +63,12 @@ SUITE = (
     Bench(
         "period", "bench.period", "Reverting a period", quick=("--rows", "500000", "1000000", "--rounds", "1")
     ),
+    Bench(
+        "repair_cost",
+        "bench.repair_cost",
+        "The cost of a repair",
+        quick=("--sizes", "100", "1000", "--wal", "200", "--rows", "100000"),
+    ),
     Bench("storages", "bench.storages", "Azure and SFTP", full=(*NINE_ROUNDS, "--size", "1600")),
     Bench("access", "bench.access", "Access check"),
     Bench("startup", "bench.startup", "Command start-up"),
