@@ -9,9 +9,9 @@ from collections.abc import Callable
 from itertools import chain, zip_longest
 from typing import NamedTuple
 
+from jobs.repair.decoding.catalog import Table
+from jobs.repair.decoding.decoder import Decoder
 from jobs.restore.target_server.names import is_temporary_name
-from jobs.row_history.catalog import Table
-from jobs.row_history.decoder import Decoder
 from jobs.row_history.layouts import Layout, layout_of
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import catalog_pages

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from jobs.row_history.catalog import Column, Table
-from jobs.row_history.decoder import Codec, Decoder
+from jobs.repair.decoding.catalog import Column, Table
+from jobs.repair.decoding.decoder import Codec, Decoder
 from pgbr.postgres.wal.rows import Pointer, Shape, pointer_in
 
 ABSENT = 2**16  # the place of a column that no row of the file has

@@ -10,7 +10,7 @@ from itertools import chain
 from jobs.models.pitr import PitrServer, PointKind
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.times import format_time
-from jobs.row_history.catalog import Table
+from jobs.repair.decoding.catalog import Table
 from jobs.row_history.matches import MAX_BYTES, MAX_TRANSACTIONS, MAX_VALUE_BYTES
 from jobs.row_history.period import Stretch
 from jobs.row_history.query import MAX_LIMIT

@@ -10,12 +10,12 @@ from dataclasses import replace
 import psycopg
 
 from jobs.errors import InvalidValue
+from jobs.repair.decoding.catalog import Table
+from jobs.repair.decoding.decoder import Codec, Decoder
 from jobs.repair.rows.column_names import find_in_table
 from jobs.repair.selections.row_filter import INVALID_VALUE
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.typed_values import readings_of, sql_spelling
-from jobs.row_history.catalog import Table
-from jobs.row_history.decoder import Codec, Decoder
 from jobs.row_history.layouts import Row, Unread, Value
 from jobs.row_history.query import HistoryQuery
 from jobs.runtime.interface import JobFailed

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.row_history.catalog import Table
-from jobs.row_history.decoder import Codec
+from jobs.repair.decoding.catalog import Table
+from jobs.repair.decoding.decoder import Codec
 from jobs.row_history.layouts import Row
 from jobs.row_history.matches import Change, Commit, Matches
 from jobs.row_history.result import Entry, RowChange, Values

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -17,20 +17,18 @@ from jobs.pitr.points.catalog_names import DatabaseNames
 from jobs.pitr.recovery import replay
 from jobs.pitr.recovery.enqueue import require_keys
 from jobs.pitr.recovery.latest import wait_until_stored
-from jobs.pitr.recovery.partial_recovery import Part
-from jobs.pitr.recovery.reading import with_extensions
 from jobs.pitr.recovery.replay import Progress, Recovered
 from jobs.pitr.recovery.route_records import find_start, read_route
 from jobs.pitr.recovery.server_requirements import missing_features
-from jobs.pitr.recovery.skipped_relations import Wanted
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
+from jobs.repair.decoding.catalog import Table, find_table, read_catalog, read_table
+from jobs.repair.decoding.decoder import Decoder
+from jobs.repair.decoding.server import connect_with_libraries, recovered_catalogs
 from jobs.repair.rows.errors import without_values
 from jobs.repair.selections.conditions import Remarks, check_conditions
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history import limits
-from jobs.row_history.catalog import Table, find_table, read_catalog, read_table
-from jobs.row_history.decoder import MISSING_LIBRARY, Decoder, load_libraries
 from jobs.row_history.following import Follower
 from jobs.row_history.matches import MAX_TRANSACTIONS, Collector
 from jobs.row_history.matching import RowTest, Spelling, with_column_names
@@ -158,16 +156,15 @@ class _Reader:
     def read(self, stretch: Stretch) -> None:
         target = RecoveryTarget(self.server, at=stretch.plan.base.consistent_at, keys=self.keys)
         route = self.control.retry_on_outage(partial(plan_route, target))
-        catalogs = Part(Wanted(oids=[self.live.catalog.database_oid], has_table=lambda _: False))
+        database_oid = self.live.catalog.database_oid
         with (
-            replay.replayed(route, self.folder, self.control, self.progress, catalogs) as (temporary, stop),
-            replay.opened(temporary, route, stop) as recovered,
+            recovered_catalogs(route, database_oid, self.folder, self.control, self.progress) as recovered,
             without_values("Decoding the rows"),
             self._session(recovered) as session,
         ):
             decoder = Decoder(session, self.live.catalog)
             base = read_table(session, read_catalog(session), self.live.oid)
-            name = recovered.databases.get(self.live.catalog.database_oid)
+            name = recovered.databases.get(database_oid)
             is_private = name is None or is_temporary_name(name)
             self._scan(stretch, replace(route, plan=stretch.plan), base, decoder, is_private=is_private)
         self.history.notes.extend([*limits.table_notes(stretch, self.live, base), *route.warnings])
@@ -179,16 +176,8 @@ class _Reader:
     def _session(self, recovered: Recovered) -> Session:
         """Connect to the table's database, on a server with the libraries of its types if there is one."""
         name = recovered.databases.get(self.live.catalog.database_oid) or self._create_database(recovered)
-        connect = partial(recovered.login.replace_database(name).connect, self.folder, APPLICATION_NAME)
         types = [column.type.oid for column in self.live.columns.values()]
-
-        def load() -> None:
-            with connect() as session:
-                load_libraries(session, types)
-
-        with suppress(*MISSING_LIBRARY):  # The other columns can still be read.
-            with_extensions(recovered, name, load)
-        return connect()
+        return connect_with_libraries(recovered, name, types, self.folder)
 
     def _create_database(self, recovered: Recovered) -> str:
         """Create a stand-in for a database that is newer than the base backup, and return its name."""

@@ -16,11 +16,11 @@ import psycopg
 from psycopg import sql
 
 from jobs.pitr.recovery.reading import roll_back_prepared
+from jobs.repair.decoding.catalog import COMPOSITES, Catalog, ValueType
 from jobs.repair.rows.changes import TEXT_SETTINGS
 from jobs.repair.selections.row_filter import column_condition
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.staged_rows import temporary_name
-from jobs.row_history.catalog import COMPOSITES, Catalog, ValueType
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 
 # ruff: noqa: S608  names come from the server, which quotes them, and values are parameters
