@@ -20,7 +20,6 @@ from jobs.queue.job import Job
 from jobs.repair import rules, stored, truncations
 from jobs.repair.enqueue import check_target
 from jobs.repair.from_transaction.changes import transaction_changes
-from jobs.repair.from_transaction.several import several_changes
 from jobs.repair.key_evidence import KeyEvidence
 from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
@@ -215,9 +214,7 @@ class _Run:
     def _transaction_changes(self) -> Changes:
         source, keys = self.order.source, self.order.keys
         assert isinstance(source, Transactions)  # noqa: S101  # The callers have checked it.
-        if len(source.ids) > 1:
-            return several_changes(self.job, source.server, source.ids, keys, self.folder, self.control)
-        return transaction_changes(self.job, source.server, source.ids[0], keys, self.folder, self.control)
+        return transaction_changes(self.job, source.server, source.ids, keys, self.folder, self.control)
 
     def _stored_changes(self) -> Changes | None:
         holder = self.control.retry_on_outage(partial(stored.find_changes, self.row))

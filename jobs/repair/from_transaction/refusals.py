@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 
 from jobs.pitr.recovery.times import format_time
 from jobs.repair.from_transaction.steps import Steps
-from jobs.repair.from_transaction.wal import Commit
+from jobs.repair.from_transaction.wal import Commit, StartNotStored
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -65,7 +66,19 @@ def touches_files(commit: Commit, steps: Steps) -> bool:
     return commit.removes_files or not commit.xids.isdisjoint(steps.creators)
 
 
-def refusal(commit: Commit, reason: str) -> JobFailed:
+@contextmanager
+def as_refusal(commit: Commit | None) -> Iterator[None]:
+    """Turn the block's reasons into a `JobFailed` about one commit, or with None about several."""
+    try:
+        yield
+    except (Irreversible, StartNotStored) as error:
+        reason = str(error) if isinstance(error, Irreversible) else TOO_OLD
+        if commit is None:
+            raise _refusal_of_several(reason) from None
+        raise _refusal(commit, reason) from None
+
+
+def _refusal(commit: Commit, reason: str) -> JobFailed:
     before, after = (shlex.quote(format_time(commit.time - timedelta(microseconds=n))) for n in (1, 0))
     return JobFailed(
         f"The transaction {commit.transaction} cannot be reverted, because it {reason}. Bring a table back "
@@ -74,7 +87,7 @@ def refusal(commit: Commit, reason: str) -> JobFailed:
     )
 
 
-def refusal_of_several(reason: str) -> JobFailed:
+def _refusal_of_several(reason: str) -> JobFailed:
     return JobFailed(
         f"The transactions cannot be reverted together, because one of them {reason}. Revert fewer at a "
         "time, or revert their period (`--at` with `--until`)."

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,10 +12,12 @@ from psycopg import sql
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.repair.from_transaction import catalogs, chains, copying, own_changes, positions, whole_tables
+from jobs.repair.from_transaction.found_rows import FoundRows
 from jobs.repair.from_transaction.logged_rows import LoggedRows
 from jobs.repair.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
+from jobs.repair.from_transaction.selected import Selected
 from jobs.repair.from_transaction.whole_tables import WholeTable
-from jobs.repair.rows.changes import OWN_PARTS, TEXT_SETTINGS, Part, Side, TableChanges
+from jobs.repair.rows.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
 from jobs.repair.rows.key_columns import COLUMN_SEQUENCES, IS_PLAIN
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
@@ -87,43 +88,24 @@ class Relation(NamedTuple):
     name: str
 
 
-@dataclass
-class RowReader:
-    """Reads each side's rows into `folder`, as files that `path` names, and collects what it learns.
+class RowReader(FoundRows):
+    """Reads each side's rows from a server whose directory has the files of `selected`."""
 
-    The server's directory has the output of `Steps`, which wrote to `files`. `touches_files` says that the
-    transaction created or removed one. `tables` has those with rows on either side, by the OID that they had
-    first. `last_values` are those of sequences on the first side that was read, and `restarted` are the
-    sequences that the transaction altered.
-
-    Only several transactions have `logged_rows`. Their steps are those of `chains`, and `tree_files` has the
-    table's OID for the file of each partition, changed or not.
-    """
-
-    files: Collection[str]
-    xids: Collection[int]
-    folder: Path
-    touches_files: bool = False
-    logged_rows: LoggedRows | None = None
-    tables: dict[int, TableChanges] = field(default_factory=dict)
-    last_values: dict[RelationKey, int] = field(default_factory=dict)
-    restarted: set[RelationKey] = field(default_factory=set)
-    encoding: str = ""
-
-    def __post_init__(self) -> None:
-        self.is_several = self.logged_rows is not None
-        self.tree_files: dict[int, int] = {}
+    def __init__(self, selected: Selected, logged_rows: LoggedRows | None = None) -> None:
+        """Only several transactions have `logged_rows`, and their steps are paired by `chains`."""
+        super().__init__(selected.folder / "changes")
+        self.files = selected.files
+        self.xids = selected.commits[0].xids
+        self.touches_files = selected.touches_files
+        self.is_several = selected.is_several
+        self.logged_rows = logged_rows
+        self.restarted: set[RelationKey] = set()  # the sequences that the transaction altered
         self._digests: dict[Side, Counter[str]] = {"old": Counter(), "new": Counter()}
         self._whole: dict[int, WholeTable] = {}
         self._earlier_tables: set[int] | None = None
         self._roots: dict[int | None, int] = {}
-        self._mixed: dict[int, set[int]] = defaultdict(set)
         self._renumbered: set[int] = set()
         self._views: set[str] = set()
-        self._unlogged: list[str] = []
-
-    def path(self, oid: int, part: Part) -> Path:
-        return self.folder / f"table-{oid}.{part}"
 
     def read(self, server: TemporaryServer, database: str, side: Side) -> None:
         """Read one side, and leave the server as it was. After an error, the call can be repeated.
@@ -135,7 +117,7 @@ class RowReader:
         with server.login.replace_database(database).connect(server.folder, APPLICATION_NAME) as session:
             roll_back_prepared(session)
             self.encoding = session.info.parameter_status("server_encoding") or ""
-            self._unlogged = list(find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged)
+            self.unlogged = list(find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged)
             with (
                 session.transaction(force_rollback=True),
                 scratch.guard_free_space(self.folder, session.cancel),
@@ -147,10 +129,14 @@ class RowReader:
         for oid, table in self._whole.items():
             if whole_tables.keep_differences(self.path(oid, "old"), self.path(oid, "new"), control):
                 self.tables[oid] = table.changes
-        for oid, numbers in self._mixed.items():
-            self.path(oid, "mixed").write_text("".join(f"{number}\n" for number in sorted(numbers)))
 
-    def renumbered_tables(self) -> Iterator[RelationKey]:
+    def to_changes(self, warnings: list[str]) -> Changes:
+        changes = super().to_changes(warnings)
+        changes.restarted.extend(sorted(self.restarted))
+        changes.emptied.extend(self._renumbered_tables())
+        return changes
+
+    def _renumbered_tables(self) -> Iterator[RelationKey]:
         """Yield the tables whose sequence the transaction restarted or created again."""
         for oid, table in self.tables.items():
             # Widening an id alters its sequence and rewrites its table, but every row keeps its key.
@@ -159,18 +145,13 @@ class RowReader:
                 yield table.key
 
     def warnings(self) -> Iterator[str]:
-        """Yield what the revert does not take back."""
         old, new = self._digests["old"], self._digests["new"]
         if changed := {label for label in old.keys() | new.keys() if old[label] != new[label]}:
             names = join_names(sorted(changed - {""}), MAX_DEFINITIONS_SHOWN) or "comments or other settings"
             yield f"Only rows are reverted. These changed definitions stay as they are: {names}."
         if self._views:
             yield f"Refresh these materialized views, which show the mistake: {format_names(self._views)}."
-        if self._unlogged:
-            yield (
-                "The WAL does not contain the rows of unlogged tables, so any changes that the transaction "
-                f"made to {format_names(self._unlogged)} are not reverted."
-            )
+        yield from super().warnings()
 
     def _read(self, session: Session, server: TemporaryServer, side: Side) -> None:
         values = {"xids": [str(xid) for xid in self.xids], "files": list(self.files)}
@@ -217,7 +198,7 @@ class RowReader:
     ) -> None:
         """Write the files that split the changes of a set by transaction."""
         oids = {each.file: each.oid or 0 for each in relations}
-        roots = own_changes.find_parts(session, oids, set().union(*self._mixed.values()))
+        roots = own_changes.find_parts(session, oids, set().union(*self.mixed.values()))
         own_changes.load_versions(session, logged_rows, oids, spool)
         for root in roots:
             for part in ("commits", *OWN_PARTS.values()):
@@ -310,7 +291,7 @@ class RowReader:
             with spool.open("rb") as rows:
                 present = {int(line.split(b"\t", 1)[0]) for line in rows}
             numbers = {number for (number,) in session.execute(NUMBERS, [relation.file])}
-            self._mixed[relation.root] |= numbers - present
+            self.mixed[relation.root] |= numbers - present
         elif found != expected:
             raise JobFailed(
                 f"The WAL has {pluralize(expected, f'{side} row')} of the transaction in "
@@ -324,7 +305,7 @@ class RowReader:
             if relation := by_file.get(file):
                 if relation.root not in self.tables:
                     self._describe(session, relation)
-                self._mixed[relation.root].add(number)
+                self.mixed[relation.root].add(number)
 
 
 def _require_reversible(relation: Relation) -> None:

@@ -128,7 +128,7 @@ class TransactionWal:
                 self.segments.path(later).unlink()
         raise StartNotStored
 
-    def remove(self) -> None:
+    def close(self) -> None:
         shutil.rmtree(self.segments.folder.parent)
 
     def _as_commit(self, record: Record) -> Commit | None:

@@ -93,7 +93,7 @@ class Streamed(Protected):
     def changes(self, transaction: TransactionId, keys=()) -> Iterator[Changes]:
         """Yield the changes of a transaction whose WAL is stored."""
         with scratch.make_temporary_directory("repair") as folder:
-            yield transaction_changes(None, self.server, transaction, keys, folder, JobControl())
+            yield transaction_changes(None, self.server, [transaction], keys, folder, JobControl())
 
     def find(self, transaction: TransactionId, keys=()) -> Found:
         """Store the WAL, and return the changes of a transaction in memory."""

@@ -44,7 +44,7 @@ def test_a_repair_and_its_undo_are_refused_with_the_advice_to_undo(streamed):
             scratch.make_temporary_directory("repair") as folder,
             pytest.raises(JobFailed, match=r"pgbr's own repairs.* undo`"),
         ):
-            transaction_changes(None, streamed.server, transaction, (), folder, JobControl())
+            transaction_changes(None, streamed.server, [transaction], (), folder, JobControl())
 
     mistake, since = streamed.mistake(UPDATE), flushed_lsn(streamed.source)
     row = finished(streamed.revert(mistake))

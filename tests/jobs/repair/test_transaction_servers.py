@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from jobs.pitr.recovery import replay
-from jobs.repair.from_transaction import changes, positions, steps
+from jobs.repair.from_transaction import changes, positions, replaying, steps
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.interface import JobFailed
@@ -79,7 +79,7 @@ def test_other_tables_are_neither_unpacked_nor_copied(
         CREATE TABLE orders AS SELECT n AS id, 'first' AS note FROM generate_series(1, 5000) AS n;
         CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_series(1, 40000)""")
     shop.back_up()
-    copy, sizes = changes._copy_directory, []
+    copy, sizes = replaying._copy_directory, []
 
     def measure(original, spare, control):
         copy(original, spare, control)
@@ -87,7 +87,7 @@ def test_other_tables_are_neither_unpacked_nor_copied(
             sum(512 * path.stat().st_blocks for path in top.glob("base/*/*")) for top in (original, spare)
         )
 
-    monkeypatch.setattr(changes, "_copy_directory", measure)
+    monkeypatch.setattr(replaying, "_copy_directory", measure)
     assert shop.find(shop.commit(UPDATE)).pairs("orders") == UPDATED
     assert len(sizes) == 2
     assert max(sizes) < shop.run("SELECT pg_table_size('large')")[0]
@@ -109,7 +109,7 @@ def test_cancelling_while_rows_are_read_ends_the_server_and_removes_its_copy(sho
     monkeypatch.setattr(positions, "find_positions", cancel)
     with scratch.make_temporary_directory("repair") as folder:
         with pytest.raises(Stopped):
-            changes.transaction_changes(None, shop.server, transaction, (), folder, control)
+            changes.transaction_changes(None, shop.server, [transaction], (), folder, control)
         assert [is_alive(pid) for pid in pids] == [False]
         assert not (folder / "server").exists()
         assert not (folder / "changes/changes.json").exists()

@@ -1,0 +1,64 @@
+"""The rows of the reverted transactions while they are being read, and their conversion to `Changes`."""
+
+from __future__ import annotations
+
+import shutil
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from jobs.repair.from_transaction import refusals
+from jobs.repair.rows.changes import PARTS, Changes, Part, TableChanges, rows_file
+from jobs.restore.tables.journal import SequencePosition
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.util.text import format_names
+
+
+class FoundRows:
+    """Files in the new directory `folder`, which `path` names, and what else a reader has learned.
+
+    - `tables` has those with rows on either side, by the OID that they had first.
+    - `last_values` are the positions of sequences before the first commit.
+    - `unlogged` are the names of the database's unlogged tables.
+    - For several transactions, `mixed` has the numbers of each table's mixed rows, and `tree_files` has the
+      table's OID for the file of each partition, changed or not.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        shutil.rmtree(folder, ignore_errors=True)  # An earlier attempt may have left it.
+        folder.mkdir(mode=0o700)
+        self.folder = folder
+        self.encoding = ""
+        self.tables: dict[int, TableChanges] = {}
+        self.last_values: dict[RelationKey, int] = {}
+        self.unlogged: list[str] = []
+        self.mixed: dict[int, set[int]] = defaultdict(set)
+        self.tree_files: dict[int, int] = {}
+
+    def path(self, oid: int, part: Part) -> Path:
+        return self.folder / f"table-{oid}.{part}"
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what the revert does not take back."""
+        if self.unlogged:
+            yield (
+                "The WAL does not contain the rows of unlogged tables, so any changes that the transaction "
+                f"made to {format_names(self.unlogged)} are not reverted."
+            )
+
+    def to_changes(self, warnings: list[str]) -> Changes:
+        """Give the files their final names. Raise `Irreversible` if there are no rows."""
+        if not self.tables:
+            raise refusals.Irreversible(refusals.NO_ROWS)
+        for oid, numbers in self.mixed.items():
+            self.path(oid, "mixed").write_text("".join(f"{number}\n" for number in sorted(numbers)))
+        tables = []
+        for index, (oid, table) in enumerate(sorted(self.tables.items(), key=lambda item: item[1].key)):
+            refusals.refuse_timescaledb(table.key, [column.name for column in table.columns])
+            tables.append(table)
+            for part in PARTS:
+                with suppress(FileNotFoundError):
+                    self.path(oid, part).rename(rows_file(self.folder, index, part))
+        sequences = [SequencePosition(key, value, is_called=True) for key, value in self.last_values.items()]
+        return Changes(self.folder, tables, self.encoding, sequences, [*warnings, *self.warnings()])
