@@ -215,7 +215,7 @@ recoveries: setup-dev
 	RECOVERY_DRAWS=100 $(PY) -m pytest tests/jobs/pitr/test_drawn_recoveries.py -rx -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)
 
 repairs: setup-dev
-	REPAIR_DRAWS=500 AUDITED_BATCHES=20 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_drawn_reverts.py tests/jobs/repair/test_unlocked.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
+	REPAIR_DRAWS=500 AUDITED_BATCHES=30 BOTH_WAYS=30 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_both_ways.py tests/jobs/repair/test_drawn_reverts.py tests/jobs/repair/test_unlocked.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
 
 accidents: setup-dev
 	$(PY) -m pytest tests/jobs/repair/accidents -q -rP --show-capture=stdout $(PYTEST_ARGS)

@@ -85,6 +85,9 @@ class RepairOptions(ApplyOptions):
     source_database: str | None = Field(
         default=None, description="With `at`, the database to read on the server."
     )
+    replay: bool = Field(
+        default=False, description="With transactions, recover the tables even if the WAL alone has the rows."
+    )
 
 
 class ApplyRequest(RequestBody):
@@ -197,7 +200,7 @@ def in_options() -> Iterator[None]:
 def _choices(body: ApplyRequest) -> repair.RepairChoices:
     with value_of("private_key"):
         keys = parse_private_keys(body.private_key or "")
-    given = body.options.model_dump(exclude_unset=True, exclude={"source_database"})
+    given = body.options.model_dump(exclude_unset=True, exclude={"source_database", "replay"})
     flags = {field.name: given.pop(field.name) for field in REPAIR_FIELDS if field.name in given}
     return repair.read_repair_choices(
         preview=body.preview, skip_conflicts=body.skip_conflicts, options=flags, keys=keys, **given
@@ -228,6 +231,7 @@ def _check_repair(user: User, body: RepairRequest) -> Reviewed:
         before=body.before,
         until=body.until,
         database=body.options.source_database,
+        replay=body.options.replay,
     )
     lookups = Lookups(find_backup, find_own_server, resolve_time, notes.append)
     return check_order(build_repair(named, into, choices, lookups, by=user), by=user), notes

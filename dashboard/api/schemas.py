@@ -133,6 +133,10 @@ class JobRepair(RepairSelection):
         [], description="The times between which the changes may have been made."
     )
     added_selections: list[RepairSelection] = Field([], description="Those that were given with a preview.")
+    replay: bool = Field(False, description="The request asked for a replay.")
+    replay_notice: str | None = Field(
+        None, description="Why this job replays transactions, and at what cost."
+    )
     trust_keys: bool = False
     skip_conflicts: bool
     keep_tables: list[str]

@@ -53,6 +53,7 @@ def follow_job(
     display = _SilentDisplay() if quiet else _BarDisplay(stream) if stream.isatty() else _LineDisplay(stream)
     had_worker, blocker, last_seen = True, None, None
     was_blocking = False
+    replay_notice = None
     deadline = time.monotonic() + (math.inf if timeout is None else timeout)
     try:
         while True:
@@ -68,6 +69,7 @@ def follow_job(
                 had_worker = has_worker
                 blocker = _report_lock_wait(display, view, blocker)
                 was_blocking = _report_blocking(display, view, was_reported=was_blocking)
+                replay_notice = _report_replay(display, view, replay_notice)
                 display.progress(view)
             last_seen = view or last_seen
             if time.monotonic() >= deadline:
@@ -120,6 +122,14 @@ def _report_blocking(display: _SilentDisplay, view: JobView, *, was_reported: bo
     if message and not was_reported:
         display.notice(f"{printable(message)} {cancel_advice(view.id)}")
     return bool(message)
+
+
+def _report_replay(display: _SilentDisplay, view: JobView, reported: str | None) -> str | None:
+    """Print why a revert replays the WAL, while the user can still cancel it, and return that text."""
+    notice: str | None = (view.repair or {}).get("replay_notice")
+    if notice and notice != reported:
+        display.notice(printable(notice.removeprefix(f"{reported} ")))
+    return notice
 
 
 def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:

@@ -13,6 +13,7 @@ from tempfile import mkdtemp
 
 from jobs.errors import ServiceError
 from jobs.models import PitrServer, RestoreJob
+from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.transactions.scan import files_of, read_batches
 from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
@@ -173,6 +174,7 @@ class KeyEvidence:
             if not session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount:
                 return {}
         since, _ = self._start.span(self._order.database)
+        wait_until_stored(server, is_running=False)  # A sequence may have been set back seconds ago.
         found = {}
         for file, starts in starts_since(self._wal_since(server, since), since, server.major or 0).items():
             database_oid, filenode = split_file_key(file)

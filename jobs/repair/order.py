@@ -83,6 +83,7 @@ class RepairOrder:
             "added_selections": [selection.as_dict() for selection in self.added_selections],
             **self.policy.as_dict(),
             "preview_id": str(self.preview_id) if self.preview_id else None,
+            "replay_notice": None,
             "result": None,
             "stopped_by_conflicts": False,
             "undo": None,

@@ -33,6 +33,7 @@ from jobs.repair.source_reader import Origin, SourceReader, recover_states
 from jobs.repair.stored_selection import StoredSelector
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.preflight.run import blocking_findings
+from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
@@ -61,13 +62,13 @@ class RepairProcessor:
         with as_failure(control):
             row, order, conninfo = control.retry_on_outage(partial(_load_request, job))
         with as_failure(control, conninfo.secrets), job_directory(job) as folder:
-            run = _Run(job, control, row, order, folder)
+            run = _Run(job, control, row, order, conninfo, folder)
             if order.replays_unlocked:
-                with run.locked(conninfo) as lock:
+                with run.locked() as lock:
                     run.check(lock)
                 run.replay()
             # The lock is held until the final status is written, from which the next job learns of this one.
-            with run.locked(conninfo) as lock:
+            with run.locked() as lock:
                 yield run.preview(lock) if order.mode == PREVIEW else run.repair(lock)
 
 
@@ -98,6 +99,7 @@ class _Run:
     control: JobControl
     row: RestoreJob
     order: RepairOrder
+    conninfo: Conninfo
     folder: Path
     changes: Changes | None = None
     origins: list[Origin] = field(default_factory=list)
@@ -125,9 +127,11 @@ class _Run:
         )
 
     @contextmanager
-    def locked(self, conninfo: Conninfo) -> Iterator[TargetLock]:
+    def locked(self) -> Iterator[TargetLock]:
         job, control = self.job, self.control
-        take = partial(lock_target, conninfo, self.order.target_name, self.folder, job.id, job.created_at)
+        take = partial(
+            lock_target, self.conninfo, self.order.target_name, self.folder, job.id, job.created_at
+        )
         with ExitStack() as stack:
             lock = None
             while lock is None:
@@ -214,7 +218,14 @@ class _Run:
     def _transaction_changes(self) -> Changes:
         source, keys = self.order.source, self.order.keys
         assert isinstance(source, Transactions)  # noqa: S101  # The callers have checked it.
-        return transaction_changes(self.job, source.server, source.ids, keys, self.folder, self.control)
+        target = None if source.forces_replay else self.conninfo
+        return transaction_changes(
+            self.job, source.server, source.ids, keys, self.folder, self.control, target, self._note_replay
+        )
+
+    def _note_replay(self, notice: str) -> None:
+        self.row.repair = (self.row.repair or {}) | {"replay_notice": notice}
+        save_history(self.job, self.control, repair=self.row.repair)
 
     def _stored_changes(self) -> Changes | None:
         holder = self.control.retry_on_outage(partial(stored.find_changes, self.row))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from jobs.errors import InvalidValue, ServiceError
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.report import KINDS
 from jobs.repair.selections.selection import MAX_CONDITIONS, RepairSelection
-from jobs.repair.source import OldState, Period, Source, State
+from jobs.repair.source import OldState, Period, Source, State, Transactions
 from pgbr.util.text import join_names
 
 
@@ -41,6 +43,13 @@ def with_implied_end(source: Source, selection: RepairSelection) -> Source:
     if isinstance(source, OldState) and selection.kinds != (own_kind,) and "inserted" not in selection.only:
         return source.until(State()) if selection.only or selection.where_new else source
     return source
+
+
+def with_replay(order: RepairOrder) -> RepairOrder:
+    """Return the order with a forced replay, or raise `InvalidValue` if it reads no transactions."""
+    if order.preview_id or not isinstance(order.source, Transactions):
+        raise InvalidValue("replay", "`--replay` is only for `--transaction`. Omit it.")
+    return replace(order, source=replace(order.source, forces_replay=True))
 
 
 def require_start(order: RepairOrder) -> OldState:

@@ -100,7 +100,7 @@ class Source(ABC):
 
     def as_dict(self) -> dict[str, Any]:
         """Return the source's keys in the job's `repair` column. Every kind has them all."""
-        return {**EMPTY_RECORD, "transactions": []}
+        return {**EMPTY_RECORD, "transactions": [], "replay": False}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -186,6 +186,7 @@ class Transactions(Source):
     last_commit_at: datetime
     summary: str = ""
     database_oid: int = 0
+    forces_replay: bool = False
     changed_tables: Sequence[RelationKey] = ()
     dropped_columns: Sequence[DroppedColumn] = ()
 
@@ -209,6 +210,7 @@ class Transactions(Source):
         return super().as_dict() | {
             "transaction": str(self.ids[0]) if len(self.ids) == 1 else None,
             "transactions": list(map(str, self.ids)),
+            "replay": self.forces_replay,
             "summary": self.summary or None,
             "database_oid": self.database_oid or None,
             "at": iso_time(self.first_commit_at),
@@ -240,6 +242,7 @@ def recorded_source(row: RestoreJob) -> Source:
             last_commit_at=period_of(row)[1],
             summary=repair["summary"] or "",
             database_oid=repair["database_oid"] or 0,
+            forces_replay=repair.get("replay", False),
         )
     start = State(row.stored_backup, _parse_time(repair["at"]), point)
     source = OldState(name=row.source_name, server=server, database_name=database_name, start=start)

@@ -175,9 +175,13 @@ def find_changes(row: RestoreJob) -> RestoreJob | None:
     stored = _unexpired().filter(part=FILES).order_by("-expires_at").values_list("job_id", flat=True)
     for job_id in (*stored.filter(job_id=row.id), *stored.filter(job__in=same_repairs(row))):
         holder = RestoreJob.objects.filter(id=job_id).first()
-        if holder and _is_reliable(holder):
+        if holder and _is_reliable(holder) and (_forces_replay(holder) or not _forces_replay(row)):
             return holder
     return None
+
+
+def _forces_replay(row: RestoreJob) -> bool:
+    return bool(row.repair and row.repair.get("replay"))
 
 
 def require_reliable_preview(preview_id: UUID | None) -> None:

@@ -35,6 +35,7 @@ class NamedSource:
     before: str | None = None
     until: str | None = None
     database: str | None = None
+    replay: bool = False
 
 
 @dataclass(frozen=True)
@@ -57,6 +58,8 @@ def build_repair(
             "`--source-database` is only for `--at` and `--before`. Other sources name theirs.",
         )
     order = _without_end(named, into, choices, lookups, by)
+    if named.replay:
+        order = rules.with_replay(order)
     if named.until is None:
         return order
     with as_invalid_value("until", ServiceError):

@@ -111,6 +111,11 @@ class Command(RowsCommand):
             action="store_true",
             help="treat rows with the same key as the same row, even if keys may have been reused",
         )
+        parser.add_argument(
+            "--replay",
+            action="store_true",
+            help="with --transaction, recover the tables even if the WAL alone has the rows",
+        )
         parser.add_argument("--into", metavar="NAME", help="repair this database instead of NAME")
         parser.add_argument(
             "--source-database",
@@ -168,6 +173,7 @@ class Command(RowsCommand):
             before=options["before"],
             until=options["until"],
             database=options["source_database"],
+            replay=options["replay"],
         )
         lookups = Lookups(
             partial(self._find_backup, user, name),

@@ -87,13 +87,17 @@ class Recovered:
 
 @dataclass
 class Progress:
-    """The phase of a recovery and its bytes. `on_phase` is called with the name of each new phase."""
+    """The phase of a recovery and its bytes. `on_phase` is called with the name of each new phase.
+
+    `on_unpack` is called with the size of the files to unpack, before they are downloaded.
+    """
 
     phase: str = "unpacking"
     done: int = 0
     total: int = 0
     log_tail: LogTail = field(default_factory=LogTail)
     on_phase: Callable[[str], object] = str
+    on_unpack: Callable[[int], object] = str
 
     def begin(self, phase: str, total: int = 0) -> None:
         self.phase, self.done, self.total = phase, 0, total
@@ -226,6 +230,7 @@ def unpack_verified(server: TemporaryServer, route: Route, progress: Progress, c
     if route.has_index:
         _combine(server, route, progress, control)
     else:
+        progress.on_unpack(route.plan.base.data_bytes)
         from_any_copy(
             list(route.lineage[0]), route, control, partial(_unpack, server.data, progress, control)
         )
@@ -243,6 +248,7 @@ def _combine(server: TemporaryServer, route: Route, progress: Progress, control:
         }
         server.part.skip(server.data, skipped)
     names = backup.files.keys() - skipped.keys()
+    progress.on_unpack(sum(backup.files[name] for name in names))
     progress.total = backup.stored_bytes(names)
     backup.write(names, spare_bytes=wal_space(route), on_progress=progress.advance)
 

@@ -190,15 +190,8 @@ def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
     if oid not in catalog.tables.values():
         return Table(catalog, oid, {}, [], {})
     relations = {member: Relation([], *facts) for member, *facts in session.execute(RELATIONS, [oid])}
-    domains = dict(session.execute(DOMAINS))
-    for row in session.execute(COLUMNS, [list(relations)]):
-        member, name, length, alignment, type_oid, collation, missing, xid = row
-        while type_oid in domains:
-            type_oid = domains[type_oid]
-        shape, text = (length, ALIGNMENTS[alignment]), None if missing is None else decode_name(missing)
-        relations[member].columns.append(
-            Column(decode_name(name), shape, ValueType(type_oid, collation), text, xid)
-        )
+    for member, columns in read_columns(session, list(relations)).items():
+        relations[member].columns.extend(columns)
     (numbers,) = session.execute(KEY, [oid]).fetchone() or ([],)
     key = [relations[oid].columns[number - 1].name for number in numbers]
     similar = {}
@@ -209,3 +202,17 @@ def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
         others = dict(session.execute(SIMILAR_TABLES, {"oid": oid, "members": []}))
         is_compressed = bool(session.execute(HAS_COLUMN, [list(others), COMPRESSED_COLUMN]).rowcount)
     return Table(catalog, oid, relations, key, similar, is_compressed)
+
+
+def read_columns(session: Session, relations: list[int]) -> dict[int, list[Column]]:
+    """Return the columns of each relation by its OID, including the dropped ones."""
+    columns: dict[int, list[Column]] = {oid: [] for oid in relations}
+    domains = dict(session.execute(DOMAINS))
+    for row in session.execute(COLUMNS, [relations]):
+        member, name, length, alignment, type_oid, collation, missing, xid = row
+        while type_oid in domains:
+            type_oid = domains[type_oid]
+        shape = length, ALIGNMENTS[alignment]
+        text = None if missing is None else decode_name(missing)
+        columns[member].append(Column(decode_name(name), shape, ValueType(type_oid, collation), text, xid))
+    return columns

@@ -39,10 +39,10 @@ SELECT format_type(oid, -1), typcategory,
     coalesce((SELECT 'COLLATE ' || oid::regcollation::text FROM pg_collation WHERE oid = %s), '')
 FROM pg_type WHERE oid = %s
 """
-# A type and those within it, each with whether it is printed as the name of an object, as regclass is.
+# Some types and those within them, each with whether it is printed as the name of an object, as regclass is.
 CONTAINED_TYPES = """
 WITH RECURSIVE contained (oid) AS (
-    SELECT %s::oid
+    SELECT unnest(%s::oid[])
     UNION SELECT part FROM contained JOIN pg_type t USING (oid), LATERAL (
         VALUES (typelem), (typbasetype)
         UNION SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
@@ -189,7 +189,7 @@ class Decoder:
         return Codec(self._session, name, header, type_name, is_text, lacks_collation)
 
     def _prints_as_live(self, oid: int) -> bool:
-        for part, names_object in self._session.execute(CONTAINED_TYPES, [oid]):
+        for part, names_object in self._session.execute(CONTAINED_TYPES, [[oid]]):
             if names_object or self._composites.get(part) != self._live.composites.get(part):
                 return False
         return True

@@ -14,7 +14,7 @@ from psycopg import sql
 
 from jobs.repair.from_transaction import positions
 from jobs.repair.rows.changes import Side
-from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.connection.session import Session, decode_name
 
 # Aborted transactions are not listed, nor those that committed before the first or after the last.
 KEEP_COMMITTED = """
@@ -59,18 +59,21 @@ POSITIONS = {
 MIXED = "SELECT file, (head - '0/0')::bigint FROM chains JOIN steps ON lsn = head WHERE is_mixed"
 
 
-def find_positions(
-    session: Session, steps: Path, commits: Path, files: Collection[str], side: Side
-) -> dict[str, int]:
-    """Create "positions" as `positions.find_positions` does. `commits` fills the table of that name."""
-    positions.load_steps(session, steps, files)
-    session.execute(sql.SQL(KEEP_COMMITTED).format(path=str(commits)))
+def follow(session: Session, folder: Path, files: Collection[str]) -> None:
+    """Create "chains" from the files "steps" and "commits" in the server's `folder`."""
+    positions.load_steps(session, folder / "steps", files)
+    session.execute(sql.SQL(KEEP_COMMITTED).format(path=str(folder / "commits")))
     session.execute(positions.JOIN_MOVES)
     session.execute(FOLLOW)
+
+
+def find_positions(session: Session, folder: Path, files: Collection[str], side: Side) -> dict[str, int]:
+    """Create "positions" as `positions.find_positions` does."""
+    follow(session, folder, files)
     session.execute(POSITIONS[side])
     return positions.count_positions(session, files)
 
 
 def mixed_rows(session: Session) -> list[tuple[str, int]]:
     """Return the file and number of each row that another transaction has changed too."""
-    return [(file.decode(), number) for file, number in session.execute(MIXED)]
+    return [(decode_name(file), number) for file, number in session.execute(MIXED)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -22,10 +22,12 @@ from jobs.repair.from_transaction.found_rows import FoundRows
 from jobs.repair.from_transaction.replaying import Replay
 from jobs.repair.from_transaction.selected import Selected, plan_routes, read_selected
 from jobs.repair.from_transaction.unselected import count_unselected
+from jobs.repair.from_transaction.without_replay import NeedsReplay, reading
 from jobs.repair.rows.changes import Changes
 from jobs.runtime.control import JobControl
 from jobs.runtime.progress_writer import report_progress
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.storage.base import StoreError
 
@@ -46,11 +48,16 @@ def transaction_changes(
     keys: Sequence[str],
     folder: Path,
     control: JobControl,
+    target: Conninfo | None = None,
+    on_replay: Callable[[str], object] = str,
 ) -> Changes:
     """Save the old and new rows in the directory "changes" of the scratch directory `folder`.
 
-    `ids` are in the order of their commits. Progress is saved to the history of `job`, if any. The temporary
-    server is gone on return. Raise `JobFailed`, `HandBack` or `Stopped`.
+    `ids` are in the order of their commits. Without the live database `target`, the WAL is always replayed.
+    `on_replay` gets the reason for a replay before it starts, and again with its cost once that is known.
+
+    Progress is saved to the history of `job`, if any. The temporary server is gone on return. Raise
+    `JobFailed`, `HandBack` or `Stopped`.
     """
     routes = plan_routes(server, ids, keys, control)
     progress = Progress("reading WAL")
@@ -63,12 +70,36 @@ def transaction_changes(
             stack.enter_context(report_progress(job, control, progress))
         selected = read_selected(ids, routes, folder, control)
         with refusals.as_refusal(None if selected.is_several else selected.commits[0]):
-            found = Replay(selected, progress, control).find_rows()
+            found = _find_rows(selected, target, on_replay, progress, control)
             changes = found.to_changes(selected.warnings)
         if selected.is_several:
             _add_unselected(changes, selected, found, control)
         changes.save()
     return changes
+
+
+def _find_rows(
+    selected: Selected,
+    target: Conninfo | None,
+    on_replay: Callable[[str], object],
+    progress: Progress,
+    control: JobControl,
+) -> FoundRows:
+    reason = "you asked for one"
+    if target is not None:
+        try:
+            found = reading.find_rows(selected, target, progress, control)
+        except NeedsReplay as need:
+            reason = str(need)
+        else:
+            progress.log_tail.add("pgbr: The rows were read from the WAL, without recovering their tables.")
+            return found
+    notice = f"The rows come from a replay, because {reason}."
+    progress.log_tail.add(f"pgbr: {notice}")
+    on_replay(notice)
+    recoveries = Replay(selected, progress, control)
+    progress.on_unpack = lambda size: on_replay(f"{notice} {recoveries.describe_cost(size)}")
+    return recoveries.find_rows()
 
 
 def _add_unselected(changes: Changes, selected: Selected, found: FoundRows, control: JobControl) -> None:

@@ -10,9 +10,30 @@ from pathlib import Path
 
 from jobs.repair.from_transaction import refusals
 from jobs.repair.rows.changes import PARTS, Changes, Part, TableChanges, rows_file
+from jobs.repair.rows.key_columns import COLUMN_SEQUENCES, IS_PLAIN
 from jobs.restore.tables.journal import SequencePosition
+from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dump.flags import DumpFlags
+from pgbr.postgres.dump.missing_rows import find_missing_rows
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.wal.walker import file_key
 from pgbr.util.text import format_names
+
+# The sequences whose positions a revert records.
+KEY_SEQUENCES = f"""{COLUMN_SEQUENCES} AND ({IS_PLAIN} OR pg_get_expr(d.adbin, d.adrelid) ~ 'nextval[(]')
+AND s.relpersistence = 'p'
+"""
+TREE_FILES = """
+SELECT d.oid::bigint, c.relfilenode::bigint, root::bigint
+FROM pg_database d, pg_class c, coalesce(pg_partition_root(c.oid)::oid, c.oid) AS root
+WHERE d.datname = current_database() AND c.relkind = 'r' AND root = ANY (%s::oid[])
+"""
+WITH_PARENTS = """
+WITH RECURSIVE family (member) AS (
+    SELECT unnest(%s::oid[]) UNION SELECT confrelid FROM family
+    JOIN pg_constraint ON contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = member
+) SELECT member::bigint FROM family
+"""
 
 
 class FoundRows:
@@ -39,6 +60,13 @@ class FoundRows:
     def path(self, oid: int, part: Part) -> Path:
         return self.folder / f"table-{oid}.{part}"
 
+    def add_table(self, table: TableChanges, relation: int) -> TableChanges:
+        """Note that a table or its partition `relation` has rows, and return its first description."""
+        known = self.tables.setdefault(table.oid, table)
+        if relation != table.oid and relation not in known.partitions:
+            known.partitions.append(relation)
+        return known
+
     def warnings(self) -> Iterator[str]:
         """Yield what the revert does not take back."""
         if self.unlogged:
@@ -62,3 +90,17 @@ class FoundRows:
                     self.path(oid, part).rename(rows_file(self.folder, index, part))
         sequences = [SequencePosition(key, value, is_called=True) for key, value in self.last_values.items()]
         return Changes(self.folder, tables, self.encoding, sequences, [*warnings, *self.warnings()])
+
+
+def with_parents(session: Session, tables: list[int]) -> list[int]:
+    """Return the given tables, and all that they refer to, directly or not."""
+    return [oid for (oid,) in session.execute(WITH_PARENTS, [tables])]
+
+
+def tree_files(session: Session, tables: list[int]) -> dict[int, int]:
+    rows = session.execute(TREE_FILES, [tables])
+    return {file_key(database_oid, filenode): root for database_oid, filenode, root in rows}
+
+
+def unlogged_tables(session: Session) -> list[str]:
+    return list(find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged)

@@ -1,8 +1,7 @@
 """Splitting the chains of a set into each selected transaction's own change.
 
 The two recovered states show a chain's first and last row. If several transactions wrote to it, the versions
-in between come from the WAL, and the server of the later state prints them. A composite value is stored like
-a row, so a function that returns its argument unchanged can give those bytes the table's row type.
+in between come from the WAL, and the server of the later state prints them.
 
 The table "parts" has the steps of one selected transaction in one chain. Its `origin` is as in the file
 "commits" of `jobs.repair.rows.changes`.
@@ -10,24 +9,24 @@ The table "parts" has the steps of one selected transaction in one chain. Its `o
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from psycopg import sql
 
-from jobs.repair.from_transaction import copying
+from jobs.pitr.recovery.route_records import find_start
+from jobs.repair.from_transaction import copying, versions
 from jobs.repair.from_transaction.logged_rows import Layout, LoggedRows
 from jobs.repair.rows.changes import ChangedColumn, Side, TableChanges
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.wal.waldump import UnreadableWal
 from pgbr.postgres.wal.walker import file_key
 
 # A row that one transaction both inserted and deleted has no part.
 PARTS = """
-CREATE FUNCTION as_row(bytea, anyelement) RETURNS anyelement LANGUAGE internal AS 'byteasend';
-CREATE UNLOGGED TABLE versions (lsn bigint, is_new bool, relation bigint, content bytea);
 UPDATE chains SET is_mixed = true WHERE head - '0/0' IN (SELECT unnest({mixed}::bigint[]));
 CREATE UNLOGGED TABLE parts AS
 SELECT (first.lsn - '0/0')::bigint AS number, (head - '0/0')::bigint AS chain, commit_lsn, root, is_mixed,
@@ -41,8 +40,8 @@ FROM (
 JOIN steps last ON last.lsn = last_lsn JOIN files ON files.file = first.file
 WHERE first.file = ANY ({files}) AND (first.old IS NOT NULL OR last.new IS NOT NULL);
 ANALYZE parts;
-CREATE UNLOGGED TABLE wanted AS SELECT number, chain, lsn, is_new
-FROM parts, LATERAL (VALUES (old_lsn, false), (new_lsn, true)) AS sides (lsn, is_new)
+INSERT INTO wanted SELECT number, chain, lsn, is_new, part FROM parts,
+    LATERAL (VALUES (old_lsn, false, 'own_old'), (new_lsn, true, 'own_new')) AS sides (lsn, is_new, part)
 WHERE origin = 'wal' AND lsn IS NOT NULL
 """
 LAYOUT = """
@@ -52,12 +51,10 @@ SELECT coalesce(pg_relation_filenode(reltoastrelid), 0)::bigint, ARRAY(
 FROM pg_class c WHERE oid = %s
 """
 MARK_UNREAD = """
-ANALYZE wanted, versions (lsn, is_new, relation);
 UPDATE parts SET origin = 'unread', number = chain
 WHERE chain IN (SELECT chain FROM wanted LEFT JOIN versions USING (lsn, is_new) WHERE content IS NULL);
 DELETE FROM wanted WHERE chain IN (SELECT chain FROM parts WHERE origin = 'unread')
 """
-COPY_WANTED = "COPY (SELECT lsn, is_new::int FROM wanted ORDER BY lsn) TO {path}"
 COPY_COMMITS = """
 COPY (SELECT number, chain, max(commit_lsn), is_mixed, origin FROM parts WHERE root = {root}
     GROUP BY number, chain, is_mixed, origin) TO {path}
@@ -83,7 +80,6 @@ SELECT FROM pg_attribute a JOIN pg_attribute leaf USING (attname) JOIN parts ON 
 WHERE root = %s AND a.attnum = %s AND leaf.attrelid = %s AND new_lsn IS NULL
 AND (a.atthasdef OR a.attnotnull) AND NOT leaf.atthasmissing LIMIT 1
 """
-COMPOSITE_HEADER = struct.Struct("=iI6x")  # The type's modifier and OID, and an unused position.
 ROW_WITHOUT_COLUMNS = bytes([0, 0, 0, 0, 24, 0])  # 24 is the size of its header.
 
 
@@ -99,19 +95,15 @@ def load_versions(session: Session, wal: LoggedRows, relations: Mapping[str, int
     if first_lsn is None:
         return
     layouts = {}
-    headers = {}
     for file, oid in relations.items():
         database_oid, filenode = map(int, file.split("/"))
         ((toast_filenode, shapes, row_type),) = session.execute(LAYOUT, [oid])
         key = file_key(database_oid, filenode)
-        layouts[key] = Layout(shapes, file_key(database_oid, toast_filenode))
-        headers[key] = oid, COMPOSITE_HEADER.pack(-1, row_type)
-    session.execute(sql.SQL(COPY_WANTED).format(path=str(spool)))
-    with session.cursor().copy("COPY versions FROM STDIN (FORMAT binary)") as copy:
-        copy.set_types(["int8", "bool", "int8", "bytea"])
-        for version in wal.read(first_lsn, _wanted_in(spool), layouts):
-            oid, header = headers[version.file]
-            copy.write_row((version.lsn, version.is_new, oid, header + version.row))
+        layouts[key] = Layout(oid, row_type, shapes, file_key(database_oid, toast_filenode))
+    # The replay has succeeded, so the other rows can still be reverted.
+    with suppress(UnreadableWal), session.transaction():
+        start_lsn = find_start(wal.route, first_lsn, wal.folder, wal.control)
+        versions.load(session, wal, start_lsn, layouts, spool)
     session.execute(MARK_UNREAD)
 
 
@@ -136,7 +128,7 @@ def add_later_columns(session: Session, table: TableChanges, relation: int, old:
         _refuse_own_column(session, table, column)
         _refuse_later_default(session, table, column, relation)
     ((_, _, row_type),) = session.execute(LAYOUT, [relation])
-    content = COMPOSITE_HEADER.pack(-1, row_type) + ROW_WITHOUT_COLUMNS
+    content = versions.COMPOSITE_HEADER.pack(-1, row_type) + ROW_WITHOUT_COLUMNS
     only_added = TableChanges(table.key, added, oid=table.oid)
     copying.copy_rows(session, COPY_ONE_ROW.format(content=content.hex()), only_added, relation, spool)
     ending = spool.read_bytes()
@@ -167,10 +159,3 @@ def _refuse_later_default(
             "and got a default or NOT NULL afterwards. Split them at that migration. "
             "Revert the later ones first."
         )
-
-
-def _wanted_in(path: Path) -> Iterator[tuple[int, bool]]:
-    with path.open("rb") as lines:
-        for line in lines:
-            lsn, is_new = line.split()
-            yield int(lsn), is_new == b"1"

@@ -29,6 +29,7 @@ from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.servers.postmaster import terminate_server
 from pgbr.postgres.wal.target import Stop
+from pgbr.util.text import format_bytes
 
 
 @dataclass(frozen=True)
@@ -49,6 +50,24 @@ class Replay:
         for side in SIDES:  # Each side has a recovery of its own, from its nearest base backup.
             from_part(Wanted(), partial(self._read, reader, [side]), self.control, self.progress.log_tail.add)
         return reader
+
+    def describe_cost(self, unpacked_bytes: int) -> str:
+        """Return a sentence with an estimate, given what one recovery unpacks."""
+        selected = self.selected
+        routes = list(selected.routes.values()) if selected.is_several else [selected.routes["old"]]
+        downloaded = 0.0
+        wal_bytes = 0
+        for route in routes:
+            share = min(unpacked_bytes / max(route.plan.base.data_bytes, 1), 1)
+            downloaded += share * sum(copies[0].size for copies in route.lineage)
+            for file in route.plan.files:
+                if file.end_lsn > route.first_lsn:
+                    downloaded += file.size
+                    wal_bytes += file.end_lsn - file.start_lsn
+        return (
+            f"That downloads about {format_bytes(round(downloaded))}, unpacks "
+            f"{format_bytes(unpacked_bytes * len(routes))} and replays {format_bytes(wal_bytes)} of WAL."
+        )
 
     def _read_one(self, part: Part | None) -> RowReader:
         reader = RowReader(self.selected)

@@ -11,23 +11,33 @@ from psycopg import sql
 
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
-from jobs.repair.from_transaction import catalogs, chains, copying, own_changes, positions, whole_tables
-from jobs.repair.from_transaction.found_rows import FoundRows
+from jobs.repair.from_transaction import (
+    catalogs,
+    chains,
+    copying,
+    own_changes,
+    positions,
+    versions,
+    whole_tables,
+)
+from jobs.repair.from_transaction.found_rows import (
+    KEY_SEQUENCES,
+    FoundRows,
+    tree_files,
+    unlogged_tables,
+    with_parents,
+)
 from jobs.repair.from_transaction.logged_rows import LoggedRows
 from jobs.repair.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
 from jobs.repair.from_transaction.selected import Selected
 from jobs.repair.from_transaction.whole_tables import WholeTable
 from jobs.repair.rows.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
-from jobs.repair.rows.key_columns import COLUMN_SEQUENCES, IS_PLAIN
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session, name_bytes
 from pgbr.postgres.client.undo_names import is_not_undo
-from pgbr.postgres.dump.flags import DumpFlags
-from pgbr.postgres.dump.missing_rows import find_missing_rows
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
-from pgbr.postgres.wal.walker import file_key
 from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_DEFINITIONS_SHOWN = 30
@@ -55,23 +65,10 @@ FROM files LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_class r ON r.oi
 WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
 """  # noqa: S608
 TABLE_OIDS = "SELECT oid::bigint FROM pg_class WHERE relkind IN ('r', 'p')"
-TREE_FILES = """
-SELECT d.oid::bigint, c.relfilenode::bigint, root::bigint
-FROM pg_database d, pg_class c, coalesce(pg_partition_root(c.oid)::oid, c.oid) AS root
-WHERE d.datname = current_database() AND c.relkind = 'r' AND root = ANY (%s::oid[])
-"""
 NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
 LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid),
     COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint
-{COLUMN_SEQUENCES} AND ({IS_PLAIN} OR pg_get_expr(d.adbin, d.adrelid) ~ 'nextval[(]')
-AND s.relpersistence = 'p'
-"""
-# The given tables, and all that they refer to, directly or not.
-WITH_PARENTS = """
-WITH RECURSIVE family (member) AS (
-    SELECT unnest(%s::oid[]) UNION SELECT confrelid FROM family
-    JOIN pg_constraint ON contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = member
-) SELECT member::bigint FROM family
+{KEY_SEQUENCES}
 """
 
 
@@ -117,7 +114,7 @@ class RowReader(FoundRows):
         with server.login.replace_database(database).connect(server.folder, APPLICATION_NAME) as session:
             roll_back_prepared(session)
             self.encoding = session.info.parameter_status("server_encoding") or ""
-            self.unlogged = list(find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged)
+            self.unlogged = unlogged_tables(session)
             with (
                 session.transaction(force_rollback=True),
                 scratch.guard_free_space(self.folder, session.cancel),
@@ -157,11 +154,11 @@ class RowReader(FoundRows):
         values = {"xids": [str(xid) for xid in self.xids], "files": list(self.files)}
         session.execute(sql.SQL(SETUP).format(schema=sql.Identifier(server.role), **values))
         relations = self._find_relations(session)
-        files, steps = [each.file for each in relations], server.folder / "steps"
+        files = [each.file for each in relations]
         if self.is_several:
-            counts = chains.find_positions(session, steps, server.folder / "commits", files, side)
+            counts = chains.find_positions(session, server.folder, files, side)
         else:
-            counts = positions.find_positions(session, steps, files, side)
+            counts = positions.find_positions(session, server.folder / "steps", files, side)
         self._digests[side] = Counter()
         for each in relations:
             if each.is_catalog:
@@ -190,14 +187,14 @@ class RowReader(FoundRows):
         if self.is_several:
             self._note_mixed(session, {each.file: each for each in tables})
         if self.is_several and side == "new":
-            for database_oid, filenode, root in session.execute(TREE_FILES, [list(self.tables)]):
-                self.tree_files[file_key(database_oid, filenode)] = root
+            self.tree_files = tree_files(session, list(self.tables))
 
     def _read_own_changes(
         self, session: Session, logged_rows: LoggedRows, relations: list[Relation], spool: Path
     ) -> None:
         """Write the files that split the changes of a set by transaction."""
         oids = {each.file: each.oid or 0 for each in relations}
+        versions.create_tables(session)
         roots = own_changes.find_parts(session, oids, set().union(*self.mixed.values()))
         own_changes.load_versions(session, logged_rows, oids, spool)
         for root in roots:
@@ -254,8 +251,7 @@ class RowReader(FoundRows):
                 self._whole[one.oid] = WholeTable(session, one)
 
     def _read_sequences(self, session: Session, tables: set[int]) -> None:
-        family = [oid for (oid,) in session.execute(WITH_PARENTS, [list(tables)])]
-        for row in session.execute(LAST_VALUES, [family]):
+        for row in session.execute(LAST_VALUES, [with_parents(session, list(tables))]):
             schema, name, value, table = map(copying.decoded, row)
             if (schema, name) in self.restarted:
                 self._renumbered.add(table)
@@ -265,11 +261,9 @@ class RowReader(FoundRows):
     def _describe(self, session: Session, relation: Relation) -> None:
         columns = copying.stored_columns(session, relation.root)
         key = relation.schema, relation.name
-        table = self.tables.setdefault(relation.root, TableChanges(key, columns, oid=relation.root))
+        table = self.add_table(TableChanges(key, columns, oid=relation.root), relation.oid or relation.root)
         if not set(table.columns) <= set(columns):
             raise Irreversible(REWRITTEN)
-        if relation.oid and relation.oid != relation.root and relation.oid not in table.partitions:
-            table.partitions.append(relation.oid)
 
     def _copy_positions(
         self, session: Session, relation: Relation, side: Side, expected: int, spool: Path

@@ -15,6 +15,7 @@ from pgbr.postgres.wal.page_images import LZ4, PGLZ, decompress_image
 OMITTED_BYTES = 18  # of a tuple's header
 FLAGS_AT, HEADER_SIZE_AT, NULLS_AT = 2, 4, 5
 HAS_NULLS = 0x01
+HAS_POINTERS = 0x04
 POINTER_TAG, POINTER_BYTES = 0x01, 18
 IS_COMPRESSED = 0x02
 SIZE_BITS = 0x3FFFFFFF  # The other two name the compression.

@@ -17,9 +17,10 @@ from pathlib import Path
 
 import psycopg
 
+from jobs.databases.conninfo import conninfo_for
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.repair.from_transaction.changes import transaction_changes
-from jobs.repair.rows.changes import SIDES, TEXT_SETTINGS, Changes, rows_file
+from jobs.repair.rows.changes import PARTS, SIDES, TEXT_SETTINGS, Changes, rows_file
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from pgbr.postgres.wal.lsn import parse_lsn
@@ -44,6 +45,7 @@ class Found:
     changes: Changes
     old: dict[str, dict[int, bytes]]
     new: dict[str, dict[int, bytes]]
+    replay_notice: str = ""
 
     def pairs(self, table: str) -> Counter[tuple[bytes | None, bytes | None]]:
         old, new = self.old[table], self.new[table]
@@ -96,18 +98,53 @@ class Streamed(Protected):
             yield transaction_changes(None, self.server, [transaction], keys, folder, JobControl())
 
     def find(self, transaction: TransactionId, keys=()) -> Found:
-        """Store the WAL, and return the changes of a transaction in memory."""
+        """Store the WAL, and return the changes that a replay finds, in memory."""
         self.store()
         with self.changes(transaction, keys) as changes:
-            assert Changes.load(changes.folder) == changes
-            old, new = (
-                {
-                    each.key[1]: _lines(rows_file(changes.folder, n, side))
-                    for n, each in enumerate(changes.tables)
-                }
-                for side in SIDES
-            )
-        return Found(replace(changes, folder=Path()), old, new)
+            return _in_memory(changes)
+
+    def find_both_ways(self, *transactions: TransactionId, database: str = sources.SHOP) -> Found:
+        self.store()
+        return find_both_ways(
+            self.server, transactions, conninfo_for(self.database).replace_database(database)
+        )
+
+
+def find_both_ways(server, transactions, target) -> Found:
+    """Return the changes that a job finds. Unless it replayed, check that a replay gives the same bytes."""
+    notices = [""]
+
+    def read(*options):
+        with scratch.make_temporary_directory("repair") as folder:
+            changes = transaction_changes(None, server, transactions, (), folder, JobControl(), *options)
+            return _in_memory(changes), _contents(changes)
+
+    found, contents = read(target, notices.append)
+    found.replay_notice = notices[-1]
+    if not found.replay_notice:
+        _, replayed = read()
+        assert contents == replayed
+    return found
+
+
+def _in_memory(changes: Changes) -> Found:
+    assert Changes.load(changes.folder) == changes
+    old, new = (
+        {each.key[1]: _lines(rows_file(changes.folder, n, side)) for n, each in enumerate(changes.tables)}
+        for side in SIDES
+    )
+    return Found(replace(changes, folder=Path()), old, new)
+
+
+def _contents(changes: Changes) -> dict:
+    """Return the descriptions and all lines of the tables. Neither lines nor partitions have an order."""
+    contents = {"encoding": changes.encoding, "warnings": changes.warnings}
+    for index, table in enumerate(changes.tables):
+        contents[table.key] = replace(table, partitions=sorted(table.partitions))
+        for part in PARTS:
+            path = rows_file(changes.folder, index, part)
+            contents[table.key, part] = sorted(path.read_bytes().split(b"\n")[:-1]) if path.exists() else []
+    return contents
 
 
 def waldump(shop: Protected, since_lsn: int, manager: str) -> str:

@@ -68,14 +68,14 @@ def write(url, seed, done):
         conn.execute("SET lock_timeout = '50ms'")
         while not done.is_set():
             try:
-                _transaction(conn, draw)
+                run_transaction(conn, draw)
             except EXPECTED:
                 conn.execute("ROLLBACK")
             if draw.random() < 0.01:
                 conn.execute(draw.choice(["VACUUM (SKIP_LOCKED) items", "CHECKPOINT"]))
 
 
-def _transaction(conn, draw):
+def run_transaction(conn, draw):
     conn.execute("BEGIN")
     for _ in range(draw.randint(1, 6)):
         has_savepoint, statement = draw.random() < 0.3, draw.choice(STATEMENTS)

@@ -1,7 +1,7 @@
 """Random sets on tables with so few rows that selected and other transactions often meet.
 
 A case is one table with its own writes and options. The cases of a batch share their transactions, so that
-the WAL is replayed once for all of them. AUDITED_BATCHES=20 runs 200 cases, as `make repairs` does.
+the WAL is read once for all of them. AUDITED_BATCHES=30 runs 300 cases, as `make repairs` does.
 """
 
 import csv
@@ -105,6 +105,7 @@ def keys_of_conflicts(job):
 def test_each_row_ends_as_after_one_revert_at_a_time_or_is_a_conflict(repairs, seed):
     random = Random(seed)  # noqa: S311
     shop = repairs.start(AUDIT + "".join(map(TABLE.format, TABLES)))
+    shop.admin("GRANT pg_read_all_data TO app")  # Without it, every batch would be replayed.
     selected = []
     for _ in range(random.randint(2, 5)):
         selected.append(shop.commit(draw_transaction(random, 1)))
@@ -114,7 +115,7 @@ def test_each_row_ends_as_after_one_revert_at_a_time_or_is_a_conflict(repairs, s
     xids = [transaction.xid for transaction in selected]
 
     faults = []
-    counts = Counter()
+    counts = Counter({"replayed batches": int(bool(preview.repair["replay_notice"]))})
     for table in TABLES:
         options = draw_options(random)
         log = shop.run(

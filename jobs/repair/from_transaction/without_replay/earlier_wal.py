@@ -1,0 +1,51 @@
+"""What the WAL before the first selected commit shows about definitions and sequences."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from jobs.repair.from_transaction.without_replay import NeedsReplay
+from pgbr.postgres.wal import control_records as records
+from pgbr.postgres.wal.row_counts import precedes
+from pgbr.postgres.wal.sequences import ROW, SEQUENCE, Start
+from pgbr.postgres.wal.walker import Batch, parsing
+from pgbr.util.text import format_names
+
+KINDS = records.COMMITS | {records.RUNNING, SEQUENCE}
+
+
+class EarlierWal:
+    """Must be given the batches from a checkpoint on. `positions` has the last one of each sequence's file.
+
+    Comparing IDs would not prove that the `definers` committed first, because a transaction with an older ID
+    can commit later. Either its commit must be seen, or a record of when it was no longer running.
+    """
+
+    def __init__(self, definers: Mapping[int, str], commit_lsn: int, major: int) -> None:
+        self.positions: dict[int, Start] = {}
+        self._unproven = dict(definers)
+        self._commit_lsn = commit_lsn
+        self._major = major
+
+    def read(self, batch: Batch) -> None:
+        with parsing(batch):
+            for lsn, start, length, xid, kind, file in batch.records:
+                if kind not in KINDS or lsn >= self._commit_lsn:
+                    continue
+                record = batch.data[start : start + length]
+                if kind == SEQUENCE:
+                    self.positions[file] = Start(*ROW.unpack_from(record, -ROW.size))
+                elif self._unproven:
+                    for ended in self._ended(record, xid, kind):
+                        self._unproven.pop(ended, None)
+
+    def require_older_definitions(self) -> None:
+        if self._unproven:
+            names = format_names(set(self._unproven.values()))
+            raise NeedsReplay(f"{names} may have been altered since the mistake")
+
+    def _ended(self, record: bytes, xid: int, kind: int) -> list[int]:
+        if kind in records.COMMITS:
+            return records.read_ending(record, xid, kind, self._major).xids
+        oldest = records.read_running(record, self._major).oldest_xid
+        return [one for one in self._unproven if precedes(one, oldest)]
