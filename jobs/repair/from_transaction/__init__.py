@@ -1,14 +1,16 @@
 """Finding the rows that committed transactions of a streamed server changed.
 
-The WAL says where a transaction changed rows, but not what they held.
-`jobs.repair.from_transaction.changes.transaction_changes` reads the values from a recovery's temporary
-server:
+`changes.transaction_changes` first finds where they changed rows:
 
 1. It reads the commit record, which lists the subtransactions that were kept. It then reads the WAL
    backwards, a segment at a time, until a record shows that the transaction's ID had not been assigned yet.
    That may be before the base backup.
 2. It writes the old and new position (`ctid`) of each changed row version to a file. Locks and the losing
    inserts of `ON CONFLICT` are not changes.
+
+It then tries to take the values from the WAL too, as `without_replay` describes. Otherwise, `replaying` reads
+them from a recovery's temporary server:
+
 3. It replays to just before the commit record, copies the data directory, and promotes the server there to
    read the old rows. The copy then takes the original's place, and is promoted just after the commit for the
    new rows. A transaction that only deleted or only inserted needs no copy.

@@ -51,6 +51,7 @@ class Result:
     reported: int
     verdict: judge.Verdict
     extra: set[judge.Key]  # rows that the twin lacks
+    needed_no_replay: bool
 
     @property
     def wrong(self) -> set[judge.Key]:
@@ -70,6 +71,7 @@ def tables():
     for title, rows in results.items():
         exact = sum(not row.wrong for row in rows)
         print(f"\n\n{title}: {exact} of {len(rows)} end with no wrong row.\n")
+        print(f"{sum(row.needed_no_replay for row in rows)} were reverted from the WAL alone.\n")
         print("| Accident | Damaged | Reported conflicts | Wrong: conflict | Wrong: touched | Wrong: other |")
         print("|---|--:|--:|--:|--:|--:|", *rows, sep="\n")
 
@@ -113,7 +115,14 @@ def assess(
 ) -> Result:
     after, twin = judge.read_state(writer.live), judge.read_state(writer.twin)
     verdict = judge.judge(before, after, twin, judge.read_log(writer.twin, period), user.conflicts)
-    return Result(name, damaged, sum(user.conflicts.values()), verdict, after.keys() - twin.keys())
+    return Result(
+        name,
+        damaged,
+        sum(user.conflicts.values()),
+        verdict,
+        after.keys() - twin.keys(),
+        user.needed_no_replay,
+    )
 
 
 def check_bystanders(bystanders: Bystanders, user: User, writer: Writer) -> None:

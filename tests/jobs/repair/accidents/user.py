@@ -33,6 +33,13 @@ class User:
     warnings: list[str] = field(default_factory=list)
     conflicts: Counter[str] = field(default_factory=Counter)
     repairs: list[RestoreJob] = field(default_factory=list)
+    previews: list[RestoreJob] = field(default_factory=list)
+
+    @property
+    def needed_no_replay(self) -> bool:
+        """Whether the user reverted transactions, and all their rows came from the WAL alone."""
+        records = [preview.repair for preview in self.previews]
+        return bool(self.repairs) and all(one["transactions"] and not one["replay_notice"] for one in records)
 
     def undo(self) -> None:
         for repair in reversed(self.repairs):
@@ -43,6 +50,7 @@ class User:
         applied, said = self._job("--apply", str(preview.id), *choices, "--yes")
         assert applied, said
         self.repairs.append(applied)
+        self.previews.append(preview)
         for table in applied.repair["result"]["tables"]:
             self.conflicts[_bare(table["name"])] += table["conflicts"]
 
