@@ -216,6 +216,7 @@ recoveries: setup-dev
 
 repairs: setup-dev
 	REPAIR_DRAWS=500 AUDITED_BATCHES=30 BOTH_WAYS=30 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_both_ways.py tests/jobs/repair/test_drawn_reverts.py tests/jobs/repair/test_unlocked.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
+	FORCE_REPLAY=1 $(PY) -m pytest $(addprefix tests/jobs/repair/,audited test_reissued_keys.py test_sequences.py test_set_rule.py) -n 2 $(PYTEST_ARGS)
 
 accidents: setup-dev
 	$(PY) -m pytest tests/jobs/repair/accidents -q -rP --show-capture=stdout $(PYTEST_ARGS)

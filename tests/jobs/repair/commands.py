@@ -1,5 +1,9 @@
-"""Repairs of a streamed database, driven through the command."""
+"""Repairs of a streamed database, driven through the command.
 
+With FORCE_REPLAY=1, every revert gets `--replay`. `make repairs` checks keys and sets that way too.
+"""
+
+import os
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,6 +28,8 @@ class Repairs:
 
     def enqueue(self, *options: object) -> Any:
         self.shop.store()
+        if os.environ.get("FORCE_REPLAY") and any(str(one).startswith("--transaction") for one in options):
+            options += ("--replay",)
         return self.call("enqueue_repair", "shop", "--yes", "--json", *map(str, options))
 
     def attempt(self, *options: object) -> RestoreJob:

@@ -167,6 +167,26 @@ def test_rows_of_a_set_that_reuse_a_position_keep_their_own_values(repairs):
     assert found.pairs("t") == Counter([(None, b"2")])
 
 
+def test_both_ways_split_a_set_with_large_values_and_other_writers_alike(repairs, may_read_toast):
+    shop = repairs.start(NOTES)
+    first = shop.commit("UPDATE notes SET title = 'b'; INSERT INTO notes VALUES (3, 'a', repeat('z', 9000))")
+    shop.run("UPDATE notes SET body = repeat('y', 9000) WHERE id = 2")
+    shop.admin("CHECKPOINT")
+    second = shop.commit("UPDATE notes SET title = 'c'; DELETE FROM notes WHERE id > 1")
+    assert shop.find_both_ways(first, second).replay_notice == ""
+
+
+def test_a_column_whose_name_another_has_taken_must_be_mapped(repairs):
+    shop = repairs.start(NOTES)
+    mistake = shop.commit("UPDATE notes SET title = 'b' WHERE id = 2")
+    shop.run("""
+        ALTER TABLE notes ADD title_new text; UPDATE notes SET title_new = title;
+        ALTER TABLE notes RENAME title TO title_old; ALTER TABLE notes RENAME title_new TO title""")
+    assert "`--map-column public.notes.title=title`" in repairs.attempt(*each(mistake)).error
+    repairs.repair(*each(mistake), "--map-column=public.notes.title=title")
+    assert shop.run("SELECT title || title_old FROM notes WHERE id = 2") == ["ab"]
+
+
 def test_only_an_unchanged_large_value_needs_the_advised_role(repairs, request):
     shop = repairs.start(NOTES)
     mistake = shop.commit(RETITLE)
