@@ -33,6 +33,7 @@ def find_start(
 
     If that is too long ago, return a later one. `lsn` must not precede the route's base backup.
     """
+    lsn -= lsn % 8  # That of a row can be inside its record, whose length must not be cut.
     first_lsn = min(route.segments(0))
     checkpoints: list[records.Checkpoint] = []
     for mark in _marks_before(route, lsn, folder, control):

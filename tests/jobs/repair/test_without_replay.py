@@ -187,6 +187,16 @@ def test_a_column_whose_name_another_has_taken_must_be_mapped(repairs):
     assert shop.run("SELECT title || title_old FROM notes WHERE id = 2") == ["ab"]
 
 
+def test_the_first_needed_row_can_be_the_second_of_its_record(repairs):
+    shop = repairs.start("CREATE TABLE t (note text)")
+    with shop.connect() as session:
+        with session.cursor().copy("COPY t FROM STDIN") as copy:
+            copy.write(f"gone\n{'x' * 190}\n")  # The first byte of the record's length is no valid length.
+        session.execute("DELETE FROM t WHERE note = 'gone'")
+        mistake = shop.finish(session)
+    assert shop.find_both_ways(mistake).replay_notice == ""
+
+
 def test_only_an_unchanged_large_value_needs_the_advised_role(repairs, request):
     shop = repairs.start(NOTES)
     mistake = shop.commit(RETITLE)
