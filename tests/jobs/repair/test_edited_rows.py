@@ -149,7 +149,8 @@ def test_rows_whose_edits_cannot_be_read_stay_conflicts(repairs):
     assert [(line["id"], line["plan"]) for line in download(narrowed)] == [("2", ""), ("3", "")]
     repairs.repair(*each(first, last), "--skip-conflicts", "--discard-edit=last_seen")
     assert shop.run(PLANS)[:3] == ["1 pro 0 0 3 a", "2 free 5 0 3 a", "4 pro 0 0 3 a"]
-    assert rows(shop, "early") == ["(9,3)"]
+    # PostgreSQL 14 logs an image for hint bits even without full_page_writes, so the row can be reverted.
+    assert rows(shop, "early") == ["(1,3)" if shop.source.major == 14 else "(9,3)"]
 
 
 def test_preview_leads_to_the_deletes_of_a_script_that_are_not_selected(repairs):
