@@ -47,6 +47,9 @@ def check_whole_tables(
         for table in tables:
             parts = [part.key for part in queries.with_partitions(session, [table])]
             size = max([live_table.size(session, table), *(dump.size(parts) for dump in dumps)])
+            if not dumps and table.key in truncated and is_narrowed and table.oid in parents:
+                findings.append(_warning(table, "of unknown size at that time", EMPTIED))
+                continue
             if size < MIN_BYTES:
                 continue
             was_emptied = table.key in truncated or _was_set_back(session, table, dumps)
@@ -60,7 +63,7 @@ def check_whole_tables(
             else:
                 reason = ""
             if reason:
-                findings.append(_warning(table, size, reason))
+                findings.append(_warning(table, format_bytes(size), reason))
     return findings
 
 
@@ -89,10 +92,10 @@ def _was_set_back(session: Session, table: Table, dumps: Sequence[DumpedTables])
     return key.sequence in went_back(positions, sequences.current_positions(session, positions))
 
 
-def _warning(table: Table, size: int, reason: str) -> Finding:
+def _warning(table: Table, size: str, reason: str) -> Finding:
     return Finding(
         "warn",
-        f"The repair may load all rows of {qualified_name(table.key)} ({format_bytes(size)}) into temporary "
+        f"The repair may load all rows of {qualified_name(table.key)} ({size}) into temporary "
         "tables on the target's server",
         reason,
         "Check that its disk has several times that much free space.",

@@ -54,8 +54,7 @@ class DumpedTables:
         self._parent = self.relations.parent | attached
         self.missing = MissingRows.from_manifest(stored.manifest)
         self.dumped_with: Mapping[str, Any] = stored.copy.backup.flags if stored.copy is not None else {}
-        sizes = stored.database.get("table_bytes")
-        self._table_bytes: dict[str, int] = sizes if isinstance(sizes, dict) else {}
+        self._table_bytes = stored.database.get("table_bytes")
         self._is_backup = stored.copy is not None
         self.identifiers = Identifiers(
             stored.database.get("system_identifier", ""),
@@ -85,6 +84,8 @@ class DumpedTables:
 
     def size(self, keys: Iterable[RelationKey]) -> int:
         """Return the bytes that the tables had on the server, as far as the backup has recorded them."""
+        if not isinstance(self._table_bytes, dict):
+            return 0
         return sum(self._table_bytes.get(f"{schema}.{name}", 0) for schema, name in set(keys))
 
     def sequences(self) -> list[SequencePosition]:

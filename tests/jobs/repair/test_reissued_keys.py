@@ -215,3 +215,13 @@ def test_ids_that_no_constraint_guards_do_not_pass_to_a_stranger(repairs):
     shop.run(f"{STRANGER}; INSERT INTO events (day, user_id) VALUES (2, 3)")
     repairs.repair(origin, "--table=events", "--skip-conflicts")
     assert shop.run("SELECT e::text FROM events e ORDER BY 1") == ["(1,2,3)", "(3,1,2)"]
+
+
+def test_check_says_that_a_truncated_parent_is_loaded_whole_although_its_old_size_is_unknown(repairs):
+    shop = repairs.start(
+        "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY REFERENCES a)"
+    )
+    before = shop.store().isoformat()
+    shop.run("TRUNCATE a, b")
+    said = repairs.enqueue(f"--at={before}", "--table=a", "--table=b", "--where=a.id=1", "--preview")
+    assert "all rows of public.a (of unknown size at that time)" in said.err
