@@ -230,7 +230,7 @@ def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
         for table in live_tables(session, changed):
             keys = catalog.references(session, [table])
             oids.update(key.parent.root for key in keys if key.child.root == table.oid)
-            oids.update(oid for oid, _ in named_parents(session, table))
+            oids.update(oid for oid, _ in named_parents(session, table.oid))
             if changed.is_compared or changes.is_set or _has_rows(rows_file(changes.folder, index, "new")):
                 oids.add(table.oid)
     pending = set(oids)

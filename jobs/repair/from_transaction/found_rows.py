@@ -11,6 +11,7 @@ from pathlib import Path
 from jobs.repair.from_transaction import refusals
 from jobs.repair.rows.changes import PARTS, Changes, Part, TableChanges, rows_file
 from jobs.repair.rows.key_columns import COLUMN_SEQUENCES, IS_PLAIN
+from jobs.repair.rows.strangers import named_parents
 from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dump.flags import DumpFlags
@@ -37,7 +38,7 @@ WITH RECURSIVE family (member) AS (
 
 
 class FoundRows:
-    """Files in the new directory `folder`, which `path` names, and what else a reader has learned.
+    """A reader's result. The rows are in the new directory `folder`, in files that `path` names.
 
     - `tables` has those with rows on either side, by the OID that they had first.
     - `last_values` are the positions of sequences before the first commit.
@@ -93,8 +94,11 @@ class FoundRows:
 
 
 def with_parents(session: Session, tables: list[int]) -> list[int]:
-    """Return the given tables, and all that they refer to, directly or not."""
-    return [oid for (oid,) in session.execute(WITH_PARENTS, [tables])]
+    """Return the given tables, and all that they refer to by foreign keys or by a column's name."""
+    members = list(tables)
+    for table in tables:
+        members += [parent for parent, _ in named_parents(session, table)]
+    return [oid for (oid,) in session.execute(WITH_PARENTS, [members])]
 
 
 def tree_files(session: Session, tables: list[int]) -> dict[int, int]:

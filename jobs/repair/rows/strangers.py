@@ -204,9 +204,9 @@ def mark_strangers(session: Session, staged: Staged) -> None:
         AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
 
 
-def named_parents(session: Session, table: Table) -> list[tuple[int, str]]:
+def named_parents(session: Session, oid: int) -> list[tuple[int, str]]:
     """Return the OIDs of the tables that a column refers to only by its name, each with that column."""
-    return session.execute(NAMED_PARENTS, [table.oid]).fetchall()
+    return session.execute(NAMED_PARENTS, [oid]).fetchall()
 
 
 def _mark_by_number(session: Session, staged: Staged, other: Description) -> None:
@@ -217,7 +217,7 @@ def _mark_by_number(session: Session, staged: Staged, other: Description) -> Non
     key = numbered_key(session, other)
     if key is None or not key.is_plain:
         return
-    names = [name for oid, name in named_parents(session, staged.live.table) if oid == other.table.oid]
+    names = [name for oid, name in named_parents(session, staged.live.table.oid) if oid == other.table.oid]
     reason = reasons.PARENT_REUSED.format(other.name)
     if other.table == staged.live.table and len(other.key) > 1 and identifies_rows(session, other, key.name):
         names = [key.name]

@@ -315,3 +315,46 @@ def test_an_idle_sequence_that_has_moved_on_is_not_suspected(repairs, monkeypatc
 
     assert repairs.repair(*each(mistake)).repair["replay_notice"] is None
     assert shop.run("SELECT owner FROM cards ORDER BY 1") == [1, 2, 3]
+
+
+def give_two_ids_to_newcomers(shop):
+    shop.run("DELETE FROM users WHERE id > 3; SELECT setval('users_id_seq', max(id)) FROM users")
+    shop.run(SIGN_UPS.format("new", 2))
+
+
+@pytest.mark.parametrize("way", [[], ["--replay"]], ids=["wal", "replay"])
+def test_a_parent_that_only_a_columns_name_refers_to_is_checked_for_strangers(repairs, way):
+    shop = repairs.start(CARDS.replace("owner int REFERENCES users", "user_id int"))
+    shop.run(f"{SIGN_UPS.format('old', 5)}; INSERT INTO cards SELECT id, id FROM users")
+    shop.admin("CHECKPOINT")
+    mistake = shop.commit("DELETE FROM cards")
+    give_two_ids_to_newcomers(shop)
+    job = repairs.repair(*each(mistake), "--skip-conflicts", *way)
+    assert bool(job.repair["replay_notice"]) == bool(way)
+    assert shop.run("SELECT user_id FROM cards ORDER BY 1") == [1, 2, 3]
+
+
+def test_a_row_from_between_the_commits_does_not_pass_to_a_stranger(repairs):
+    shop = repairs.start(CARDS)
+    shop.run(f"{SIGN_UPS.format('old', 5)}; INSERT INTO cards VALUES (1, 1)")
+    shop.admin("CHECKPOINT")
+    first = shop.commit("DELETE FROM cards")
+    shop.run("INSERT INTO cards VALUES (5, 5)")
+    second = shop.commit("DELETE FROM cards")
+    give_two_ids_to_newcomers(shop)
+    assert repairs.repair(*each(first, second), "--skip-conflicts").repair["replay_notice"] is None
+    assert shop.run("SELECT owner FROM cards") == [1]
+
+
+@pytest.mark.parametrize("users_in_backup", [3, 500])
+def test_a_user_who_signed_up_between_the_commits_is_no_stranger(repairs, users_in_backup):
+    shop = repairs.start(CARDS + SIGN_UPS.format("old", users_in_backup))
+    give_two_ids_to_newcomers(shop)
+    shop.run("INSERT INTO cards VALUES (1, 1)")
+    shop.admin("CHECKPOINT")
+    first = shop.commit("DELETE FROM cards")
+    shop.run(f"{SIGN_UPS.format('later', 50)}; INSERT INTO cards VALUES (50, 50)")
+    second = shop.commit("DELETE FROM cards")
+    job = repairs.repair(*each(first, second))
+    assert bool(job.repair["replay_notice"]) == (users_in_backup == 500)
+    assert shop.run("SELECT owner FROM cards ORDER BY 1") == [1, 50]

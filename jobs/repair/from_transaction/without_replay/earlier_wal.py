@@ -1,4 +1,4 @@
-"""What the WAL before the first selected commit shows about definitions and sequences."""
+"""Evidence about definitions and sequences, from the WAL around the first selected commit."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ KINDS = records.COMMITS | {records.RUNNING, SEQUENCE}
 
 
 class EarlierWal:
-    """Must be given the batches from a checkpoint on. `positions` has the last one of each sequence's file.
+    """Must be given the batches from a checkpoint on.
+
+    By a sequence's file, `positions` has its last one before the commit, and `next_records` has the LSN and
+    the value of its first record after it.
 
     Comparing IDs would not prove that the `definers` committed first, because a transaction with an older ID
     can commit later. Either its commit must be seen, or a record of when it was no longer running.
@@ -23,6 +26,7 @@ class EarlierWal:
 
     def __init__(self, definers: Mapping[int, str], commit_lsn: int, major: int) -> None:
         self.positions: dict[int, Start] = {}
+        self.next_records: dict[int, tuple[int, int]] = {}
         self._unproven = dict(definers)
         self._commit_lsn = commit_lsn
         self._major = major
@@ -30,12 +34,12 @@ class EarlierWal:
     def read(self, batch: Batch) -> None:
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
-                if kind not in KINDS or lsn >= self._commit_lsn:
+                if kind not in KINDS:
                     continue
                 record = batch.data[start : start + length]
                 if kind == SEQUENCE:
-                    self.positions[file] = Start(*ROW.unpack_from(record, -ROW.size))
-                elif self._unproven:
+                    self._note_position(lsn, file, Start(*ROW.unpack_from(record, -ROW.size)))
+                elif self._unproven and lsn < self._commit_lsn:
                     for ended in self._ended(record, xid, kind):
                         self._unproven.pop(ended, None)
 
@@ -43,6 +47,12 @@ class EarlierWal:
         if self._unproven:
             names = format_names(set(self._unproven.values()))
             raise NeedsReplay(f"{names} may have been altered since the mistake")
+
+    def _note_position(self, lsn: int, file: int, position: Start) -> None:
+        if lsn < self._commit_lsn:
+            self.positions[file] = position
+        else:
+            self.next_records.setdefault(file, (lsn, position.value))
 
     def _ended(self, record: bytes, xid: int, kind: int) -> list[int]:
         if kind in records.COMMITS:

@@ -1,4 +1,4 @@
-"""What a revert without a replay reads from the live database. It takes no lock that stops a writer."""
+"""Reading definitions and large values from the live database, without a lock that stops a writer."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ INCOMPLETE = (
 
 
 def find_rows(selected: Selected, target: Conninfo, progress: Progress, control: JobControl) -> FoundRows:
-    """Return the rows, or raise `NeedsReplay`. A base backup that cannot be read fails as in a replay."""
+    """Return the rows, or raise `NeedsReplay`."""
     if selected.touches_files:
         raise NeedsReplay("the mistake created, truncated, rewrote or dropped a table or an index")
     folder = selected.folder
@@ -67,8 +67,8 @@ def find_rows(selected: Selected, target: Conninfo, progress: Progress, control:
     route = replace(control.retry_on_outage(partial(plan_route, earliest)), warnings=first.warnings)
     database_oid = definitions.catalog.database_oid
     with (
-        recovered_catalogs(route, database_oid, folder, control, progress) as recovered,
         _replay_on_error(control),
+        recovered_catalogs(route, database_oid, folder, control, progress) as recovered,
     ):
         name = recovered.databases.get(database_oid)
         if name is None:
@@ -89,6 +89,8 @@ def _replay_on_error(control: JobControl) -> Iterator[None]:
         raise NeedsReplay("they have too many large values") from None
     except (psycopg.Error, PgToolsError, StoreError, JobFailed) as error:
         control.check()
+        if isinstance(error, StoreError) and error.transient:
+            raise
         reason = error_without_values(error) if isinstance(error, psycopg.Error) else str(error)
         raise NeedsReplay(f"reading them without it failed: {reason.rstrip('.')}") from None
 
@@ -122,7 +124,7 @@ class _Reader:
         self.progress.begin("dumping")
         self._print(found, types)
         database_oid = definitions.catalog.database_oid
-        add_positions(found, definitions.sequences, earlier.positions, database_oid, self.session)
+        add_positions(found, definitions.sequences, earlier, database_oid, self.session)
         return found
 
     def _create_types(self) -> dict[Leaf, RowType]:
