@@ -113,6 +113,8 @@ def _format_repair(view: JobView) -> list[str]:
             f"  To bring deleted rows back without their edits, add `{printable(report.discard_options)}`."
         ]
     lines += _format_unselected(view, report)
+    if notice := view.repair.get("replay_notice"):
+        lines += [f"  {printable(notice)}"]
     if is_preview and report.has_changes:
         lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, report)]
     elif report.blocked_seconds:

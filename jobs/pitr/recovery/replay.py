@@ -98,6 +98,17 @@ class Progress:
     log_tail: LogTail = field(default_factory=LogTail)
     on_phase: Callable[[str], object] = str
     on_unpack: Callable[[int], object] = str
+    _label: str = ""
+
+    @contextmanager
+    def shown_as(self, label: str) -> Iterator[None]:
+        """Report all phases of the block under one name."""
+        self._label = label
+        try:
+            yield
+        finally:
+            self._label = ""
+            self.begin(label)
 
     def begin(self, phase: str, total: int = 0) -> None:
         self.phase, self.done, self.total = phase, 0, total
@@ -108,7 +119,7 @@ class Progress:
 
     def snapshot(self) -> dict[str, Any]:
         share = round(min(1.0, self.done / self.total), 4) if self.total else None
-        return {"phase": self.phase, "bytes": self.done, "share": share}
+        return {"phase": self._label or self.phase, "bytes": self.done, "share": share}
 
 
 def read_recovered(

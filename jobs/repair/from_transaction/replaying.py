@@ -65,8 +65,8 @@ class Replay:
                     downloaded += file.size
                     wal_bytes += file.end_lsn - file.start_lsn
         return (
-            f"That downloads about {format_bytes(round(downloaded))}, unpacks "
-            f"{format_bytes(unpacked_bytes * len(routes))} and replays {format_bytes(wal_bytes)} of WAL."
+            f"The replay downloads about {format_bytes(round(downloaded))}, unpacks "
+            f"{format_bytes(unpacked_bytes * len(routes))} and applies {format_bytes(wal_bytes)} of WAL."
         )
 
     def _read_one(self, part: Part | None) -> RowReader:

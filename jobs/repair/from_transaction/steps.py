@@ -68,6 +68,7 @@ class Steps:
         self.files: set[str] = set()
         self.creators: set[int] = set()
         self.own: set[int] = set()
+        self.count = 0
         self.has_old = self.has_new = False
         self._output, self._segments, self._major = output, segments, major
         self._xids = set(map(str, xids or ()))
@@ -97,7 +98,9 @@ class Steps:
             self.files |= files
             self.has_old |= kind.endswith(("DELETE", "UPDATE"))
             self.has_new |= kind != "DELETE"
-            self._output.write("".join(self._lines(kind, records)))
+            steps = list(self._lines(kind, records))
+            self.count += len(steps)
+            self._output.write("".join(steps))
 
     def _lines(self, kind: str, records: list[tuple[str, ...]]) -> Iterator[str]:
         # INSERT ... ON CONFLICT inserts speculatively, and then confirms or "super-deletes" the row. Only the

@@ -49,7 +49,9 @@ RELEASE = "ce3faa94"
 
 
 def report(major, results):
-    reasons = Counter(found.replay_notice.partition(" That downloads")[0] or "equal" for found in results)
+    reasons = Counter(
+        found.replay_notice.partition(" The replay downloads")[0] or "equal" for found in results
+    )
     print(f"Both ways on PostgreSQL {major}: {dict(reasons)}")
     assert len(results) == COUNT
     assert reasons["equal"] >= COUNT / 2

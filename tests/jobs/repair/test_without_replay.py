@@ -9,7 +9,7 @@ import pytest
 from jobs.pitr.recovery import replay
 from jobs.repair import key_evidence
 from jobs.repair.from_transaction import logged_rows
-from jobs.repair.from_transaction.without_replay import printing
+from jobs.repair.from_transaction.without_replay import printing, reading
 from jobs.restore.target_server.names import temporary_database_name
 from jobs.runtime.interface import JobFailed
 from tests.dashboard.management.conftest import call as call
@@ -80,8 +80,8 @@ def test_neither_the_table_nor_the_earlier_wal_is_recovered_unless_the_user_asks
     recovered.clear()
     forced = repairs.repair(*each(mistake), "--preview", "--replay")
     assert set(recovered) == {(True, True)}
-    cost = r"downloads about [\d.]+ \w+, unpacks [\d.]+ \w+ and replays [\d.]+ \w+ of WAL"
-    assert re.search(rf"you asked for one\. That {cost}", forced.repair["replay_notice"])
+    cost = r"downloads about [\d.]+ \w+, unpacks [\d.]+ \w+ and applies [\d.]+ \w+ of WAL"
+    assert re.search(rf"you asked for one\. The replay {cost}", forced.repair["replay_notice"])
     assert "only for `--transaction`" in repairs.enqueue(f"--apply={forced.id}", "--replay").err
     repairs.repair(f"--apply={forced.id}")
     assert shop.run("SELECT DISTINCT v FROM t") == [1]
@@ -113,7 +113,7 @@ def test_migrations_between_the_base_backup_and_the_mistake_need_no_replay(repai
     ("later", "reason"),
     [
         ("SET TimeZone = UTC; ALTER TABLE t ALTER at TYPE timestamp", "public.t may have been altered"),
-        ("ALTER TYPE inner_pair DROP ATTRIBUTE b", 'cannot print the type of "nested"'),
+        ("ALTER TYPE inner_pair DROP ATTRIBUTE b", "public.inner_pair may have been altered"),
         ("VACUUM FULL t", "has since been rewritten"),
         ("ALTER SCHEMA public RENAME TO other", "the schema other"),
     ],
@@ -200,7 +200,7 @@ def test_the_first_needed_row_can_be_the_second_of_its_record(repairs):
 def test_only_an_unchanged_large_value_needs_the_advised_role(repairs, request):
     shop = repairs.start(NOTES)
     mistake = shop.commit(RETITLE)
-    assert "needs the role pg_read_all_data" in shop.find_both_ways(mistake).replay_notice
+    assert "`GRANT pg_read_all_data TO app`" in shop.find_both_ways(mistake).replay_notice
     assert find(shop, "UPDATE notes SET body = repeat('y', 9000) WHERE id = 2").replay_notice == ""
 
     request.getfixturevalue("may_read_toast")
@@ -245,6 +245,13 @@ def test_a_locked_toast_table_causes_a_replay_instead_of_a_wait(repairs, may_rea
         found = shop.find_both_ways(mistake)
     assert "lock" in found.replay_notice
     assert found.pairs("notes") == RETITLED
+
+
+def test_many_rows_are_replayed_only_if_the_table_and_the_earlier_wal_are_small(repairs, monkeypatch):
+    monkeypatch.setattr(reading, "MANY_ROWS", 100)
+    shop = repairs.start("CREATE TABLE t AS SELECT generate_series(1, 30000) AS id")
+    assert find(shop, "DELETE FROM t WHERE id <= 200").replay_notice == ""
+    assert "that is quicker" in find(shop, "DELETE FROM t").replay_notice
 
 
 def test_too_many_large_values_cause_a_replay(repairs, monkeypatch):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from jobs.repair.from_transaction.without_replay import NeedsReplay
 from pgbr.postgres.wal import control_records as records
@@ -12,6 +12,16 @@ from pgbr.postgres.wal.walker import Batch, parsing
 from pgbr.util.text import format_names
 
 KINDS = records.COMMITS | {records.RUNNING, SEQUENCE}
+
+
+def rule_out_newer(definers: Mapping[int, str], xid: int) -> None:
+    """Spare the user the wait for a proof, if a definition is from a transaction that began after `xid`."""
+    _require_none([name for definer, name in definers.items() if precedes(xid, definer)])
+
+
+def _require_none(names: Collection[str]) -> None:
+    if names:
+        raise NeedsReplay(f"{format_names(set(names))} may have been altered since the mistake")
 
 
 class EarlierWal:
@@ -44,9 +54,7 @@ class EarlierWal:
                         self._unproven.pop(ended, None)
 
     def require_older_definitions(self) -> None:
-        if self._unproven:
-            names = format_names(set(self._unproven.values()))
-            raise NeedsReplay(f"{names} may have been altered since the mistake")
+        _require_none(self._unproven.values())
 
     def _note_position(self, lsn: int, file: int, position: Start) -> None:
         if lsn < self._commit_lsn:

@@ -64,6 +64,7 @@ SELECT xmin::text::bigint, min(name) FROM (
     UNION ALL SELECT xmin, 'the database' FROM pg_database WHERE datname = current_database()
 ) AS found WHERE age(xmin) BETWEEN 1 AND 2147483646 GROUP BY 1
 """
+SIZE = "SELECT coalesce(sum(pg_total_relation_size(oid)), 0) FROM unnest(%s::oid[]) AS oid"
 TOAST_TABLE = """
 SELECT oid::regclass::text, has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT')
 FROM pg_class WHERE relkind = 't' AND relfilenode = %s::oid
@@ -120,6 +121,11 @@ class LiveDatabase:
             with read_only_transaction(session), session.transaction(force_rollback=True):
                 session.execute(f"{TEXT_SETTINGS}; SET TimeZone = UTC")
                 return _read_definitions(session, files)
+
+    def read_size(self, leaves: Sequence[Leaf]) -> int:
+        with self._connected() as session, read_only_transaction(session):
+            ((size,),) = session.execute(SIZE, [[leaf.oid for leaf in leaves]])
+        return int(size)
 
     def read_chunks(self, before_xid: int, file: int, value_ids: Sequence[int]) -> Iterator[Chunk]:
         """Yield the chunks of large values that a TOAST table's file has had since before a transaction."""
@@ -188,8 +194,10 @@ def _readable_toast_table(session: Session, filenode: int) -> str:
         raise NeedsReplay("one of the tables has just been rewritten")
     ((name, is_readable),) = found
     if not is_readable:
+        ((role,),) = session.execute("SELECT quote_ident(current_user)")
         raise NeedsReplay(
-            "a row has an unchanged large value, and reading that from the live table needs the role "
-            "pg_read_all_data"
+            "a row has an unchanged large value, which pgbr may not read from the live TOAST table. To avoid "
+            f"that next time, a PostgreSQL superuser can run `GRANT pg_read_all_data TO {role}`, which lets "
+            "that role read all tables of the server"
         )
     return str(name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,7 @@ from jobs.repair.from_transaction.found_rows import FoundRows
 from jobs.repair.from_transaction.logged_rows import Layout, LoggedRows, TooManyChunks
 from jobs.repair.from_transaction.selected import Selected
 from jobs.repair.from_transaction.without_replay import NeedsReplay
-from jobs.repair.from_transaction.without_replay.earlier_wal import EarlierWal
+from jobs.repair.from_transaction.without_replay.earlier_wal import EarlierWal, rule_out_newer
 from jobs.repair.from_transaction.without_replay.live import Definitions, Leaf, LiveDatabase
 from jobs.repair.from_transaction.without_replay.printing import RowType, create_row_type
 from jobs.repair.from_transaction.without_replay.sequence_positions import add_positions
@@ -47,6 +47,8 @@ SELECT head - '0/0', lsn - '0/0', false, 'old' FROM chains JOIN steps ON lsn = h
 UNION ALL SELECT head - '0/0', coalesce(new_lsn, lsn) - '0/0', true, 'new'
 FROM chains JOIN steps ON lsn = tail WHERE new IS NOT NULL
 """
+MANY_ROWS = 100_000
+REPLAYED_BYTES_PER_ROW = 2000  # A replay handles more than this in the time that it saves on each row.
 MAX_LEAVES_WITHOUT_INDEX = 8
 INCOMPLETE = (
     "the WAL lacks some of their values. A large value may have been replaced since, or the server did not "
@@ -62,14 +64,17 @@ def find_rows(selected: Selected, target: Conninfo, progress: Progress, control:
     live = LiveDatabase(target, folder, control)
     with _replay_on_error(control):
         definitions = live.read_definitions(selected.files)
+        if _is_replay_quicker(selected, live, definitions):
+            raise NeedsReplay("that is quicker for a mistake of this size")
+    rule_out_newer(definitions.definers, selected.commits[0].transaction.xid)
     first = selected.routes["old"]
     earliest = replace(first.target, at=first.plan.base.consistent_at)
     route = replace(control.retry_on_outage(partial(plan_route, earliest)), warnings=first.warnings)
     database_oid = definitions.catalog.database_oid
-    with (
-        _replay_on_error(control),
-        recovered_catalogs(route, database_oid, folder, control, progress) as recovered,
-    ):
+    with _replay_on_error(control), ExitStack() as stack:
+        with progress.shown_as("reading catalogs"):  # "replaying" would suggest the other way.
+            catalogs = recovered_catalogs(route, database_oid, folder, control, progress)
+            recovered = stack.enter_context(catalogs)
         name = recovered.databases.get(database_oid)
         if name is None:
             raise NeedsReplay("the database is newer than the base backup")
@@ -78,6 +83,15 @@ def find_rows(selected: Selected, target: Conninfo, progress: Progress, control:
             scratch.guard_free_space(folder, session.cancel),
         ):
             return _Reader(selected, live, definitions, recovered.server, session, progress).read()
+
+
+def _is_replay_quicker(selected: Selected, live: LiveDatabase, definitions: Definitions) -> bool:
+    """Each row costs twice as much here as in a replay, which instead pays for tables and earlier WAL."""
+    rows = selected.steps.count
+    if selected.is_several or rows < MANY_ROWS:
+        return False
+    wal_bytes = selected.commits[0].stop.lsn - selected.routes["old"].first_lsn
+    return live.read_size(definitions.leaves) + wal_bytes < rows * REPLAYED_BYTES_PER_ROW
 
 
 @contextmanager
@@ -121,7 +135,7 @@ class _Reader:
         self._pair_steps(found)
         earlier = self._load_versions(types)
         earlier.require_older_definitions()
-        self.progress.begin("dumping")
+        self.progress.begin("decoding rows")
         self._print(found, types)
         database_oid = definitions.catalog.database_oid
         add_positions(found, definitions.sequences, earlier, database_oid, self.session)
