@@ -41,7 +41,7 @@ STEPS = {
     "before the lock": ("before jobs.repair.processor.lock_target", UNCHANGED),
     "after the checks": ("after jobs.repair.processor.check_target", UNCHANGED),
     "during the replay": ("after jobs.pitr.recovery.replay.start_feed", UNCHANGED),
-    "while reading rows": ("before jobs.repair.from_transaction.row_versions.RowReader.read", UNCHANGED),
+    "while reading rows": ("before jobs.repair.from_transaction.versions.load", UNCHANGED),
     "after the replay": ("after jobs.repair.processor.transaction_changes", UNCHANGED),
     "after naming the journal": ("after jobs.repair.rows.running.save_history", UNCHANGED),
     "before writing": ("before jobs.repair.rows.engine._write", UNCHANGED),
