@@ -48,7 +48,9 @@ def with_implied_end(source: Source, selection: RepairSelection) -> Source:
 def with_replay(order: RepairOrder) -> RepairOrder:
     """Return the order with a forced replay, or raise `InvalidValue` if it reads no transactions."""
     if order.preview_id or not isinstance(order.source, Transactions):
-        raise InvalidValue("replay", "`--replay` is only for `--transaction`. Omit it.")
+        raise InvalidValue(
+            "replay", "Only a new revert of transactions can force a replay. Omit that option."
+        )
     return replace(order, source=replace(order.source, forces_replay=True))
 
 

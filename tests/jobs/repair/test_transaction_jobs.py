@@ -55,6 +55,7 @@ def test_a_repair_and_its_undo_are_refused_with_the_advice_to_undo(streamed):
 
 def test_worker_killed_with_a_server_and_its_copy_leaves_neither(streamed, start_worker, tmp_path):
     streamed.revert(streamed.mistake(UPDATE))
+    streamed.run("VACUUM FULL orders")  # Only a replay makes a copy.
     paused = tmp_path / "paused"
     worker = start_worker(
         "--queue", "restore", DJANGO_SETTINGS_MODULE="tests.settings_pausing", PAUSE_FILE=paused,

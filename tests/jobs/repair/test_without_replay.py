@@ -82,7 +82,7 @@ def test_neither_the_table_nor_the_earlier_wal_is_recovered_unless_the_user_asks
     assert set(recovered) == {(True, True)}
     cost = r"downloads about [\d.]+ \w+, unpacks [\d.]+ \w+ and applies [\d.]+ \w+ of WAL"
     assert re.search(rf"you asked for one\. The replay {cost}", forced.repair["replay_notice"])
-    assert "only for `--transaction`" in repairs.enqueue(f"--apply={forced.id}", "--replay").err
+    assert "Only a new revert" in repairs.enqueue(f"--apply={forced.id}", "--replay").err
     repairs.repair(f"--apply={forced.id}")
     assert shop.run("SELECT DISTINCT v FROM t") == [1]
 
