@@ -156,7 +156,7 @@ def large_update(found: Comparison, rows: int) -> None:
 
 def single_rows(found: Comparison, megabytes: int, given: argparse.Namespace) -> None:
     rows = megabytes * MB // (cases.ACCOUNT_BYTES + given.filler)
-    keys = itertools.count(rows // 2)  # Each repair has a row of its own.
+    keys = itertools.count(rows // 2)  # Each repair uses a different row.
     _log(f"Loading {rows:,} rows, and taking their base backup")
     with new_site(found.oldest, cases.ACCOUNTS.format(rows=rows, filler=given.filler)) as site:
         size = f"{server_bytes(site.source) / MB:,.0f} MB"

@@ -43,7 +43,7 @@ class DelayingProxy(Proxy):
 
     def _pump(self, pair: Any, upwards: bool) -> None:
         sink = pair.server if upwards else pair.client
-        with suppress(OSError):  # Nagle's algorithm would add a delay of its own.
+        with suppress(OSError):  # Nagle's algorithm would add another delay.
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if upwards:
             super()._pump(pair, upwards)

@@ -93,7 +93,8 @@ class _Run:
     control: JobControl
 
     def __post_init__(self) -> None:
-        session, plan = self.session, self.plan
+        session = self.session
+        plan = self.plan
         # An invalid condition is reported before the slow part.
         self.where = RowFilter(session, plan.tables, plan.narrowings, "--where")
         self.where_new = RowFilter(session, plan.tables, plan.new_narrowings, "--where-new")
@@ -161,7 +162,9 @@ class _TableComparer:
         self.numbered = [column for column in columns if column.name in self.live.key]
 
     def compare(self) -> None:
-        session, history, positions = self.session, self.run.history, self.changes.sequences
+        session = self.session
+        history = self.run.history
+        positions = self.changes.sequences
         added = None if self.plan.restores_columns else AddedRows(session, self.live, self.plan.dump)
         self._read(added)
         if self.plan.narrowings and not (self.counts.missing or self.counts.matched):

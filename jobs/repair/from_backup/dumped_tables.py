@@ -136,7 +136,8 @@ class DumpedTables:
 
 def copied_columns(rows: Entry) -> tuple[str, ...]:
     """Return the column names in the statement "COPY table (a, b) FROM stdin"."""
-    names, is_inside = [], False
+    names = []
+    is_inside = False
     for token in tokenize(rows.copy):
         if token.kind == "sign" and token.value in "()":
             is_inside = token.value == "("

@@ -47,7 +47,7 @@ class Replay:
         end_lsn = selected.commits[-1].stop.lsn
         logged_rows = LoggedRows(selected.routes["new"], end_lsn, selected.folder, self.control)
         reader = RowReader(selected, logged_rows)
-        for side in SIDES:  # Each side has a recovery of its own, from its nearest base backup.
+        for side in SIDES:  # Each side is recovered separately, from its nearest base backup.
             from_part(Wanted(), partial(self._read, reader, [side]), self.control, self.progress.log_tail.add)
         return reader
 
@@ -154,7 +154,8 @@ def _require_space_for_copy(source: Path) -> None:
 def _copy_sparse(path: str, destination: str) -> None:
     """Copy a file without filling its holes, which is what the skipped files mostly consist of."""
     with open(path, "rb", buffering=0) as source, open(destination, "wb") as copy:
-        size, end = source.seek(0, os.SEEK_END), 0
+        size = source.seek(0, os.SEEK_END)
+        end = 0
         while end < size:
             try:
                 start = source.seek(end, os.SEEK_DATA)

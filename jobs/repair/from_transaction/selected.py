@@ -83,7 +83,10 @@ def read_selected(
         refusals.as_refusal(None),
     ):
         commits, steps = _read_several(wal, ids, major, folder)
-        files = files_of(folder / "steps", {xid for commit in commits for xid in commit.xids})
+        xids: set[int] = set()
+        for commit in commits:
+            xids |= commit.xids
+        files = files_of(folder / "steps", xids)
         refusals.require_plain(commits, steps, files)
     return Selected(commits, files, steps, routes, folder)
 

@@ -111,7 +111,7 @@ def _sample_query(staged: Staged, condition: str) -> str:
     if staged.group_ids:
         candidates += f" JOIN {staged.groups} g USING (pgbr_n)"
         order = "g.place, pgbr_n"
-    # An insert has no live row of its own, but another may have taken its key.
+    # An insert has no live row, but another row may have taken its key.
     return f"""
         SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
             CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,

@@ -72,7 +72,10 @@ class ValueCheck:
         return noted
 
     def _text_conditions(self) -> list[Condition]:
-        return [one for _, _, given in self._text_columns() for one in given]
+        conditions: list[Condition] = []
+        for _, _, given in self._text_columns():
+            conditions += given
+        return conditions
 
     def run(self) -> tuple[list[Narrowing], list[str]]:
         """Return the narrowings without the spaces in "COLUMN = VALUE", and warnings. Raises `JobFailed`."""

@@ -40,7 +40,7 @@ SETUP = """
 SET work_mem = '64MB'; CREATE SCHEMA {schema}; SET search_path = {schema};
 CREATE UNLOGGED TABLE files (file text COLLATE "C", relation oid, root oid)
 """
-# These are the rows that the two recoveries of a replay would show. A move's insert is a record of its own.
+# These are the rows that the two recoveries of a replay would show. A move's insert is a separate record.
 WANT_ENDS = """
 INSERT INTO wanted (number, lsn, is_new, part)
 SELECT head - '0/0', lsn - '0/0', false, 'old' FROM chains JOIN steps ON lsn = head WHERE old IS NOT NULL
