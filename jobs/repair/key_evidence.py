@@ -19,7 +19,7 @@ from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
 from jobs.queue.job import Job
 from jobs.repair import truncations
-from jobs.repair.key_history import KeyHistory, Restored
+from jobs.repair.key_history import MAX_WAL_BYTES, KeyHistory, Restored
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
 from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_file
@@ -49,7 +49,6 @@ from pgbr.postgres.wal.walker import Batch, split_file_key
 from pgbr.storage.base import StoreError
 from pgbr.util.text import format_names
 
-MAX_WAL_BYTES = 4 * 2**30  # after the source's time
 EMPTIED = (
     "{} was emptied, and no sequence shows which of its keys were used again. Unless it has been repaired, "
     "old children may attach to its new rows. From a backup or a time, adding it to `--table` prevents that."

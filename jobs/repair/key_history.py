@@ -30,6 +30,7 @@ from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+MAX_WAL_BYTES = 4 * 2**30  # This much WAL after the source's time is searched for sequences that went back.
 ALL_KEYS = -(2**63)
 # A restore creates a table's indexes after it has loaded the rows. Unlike pg_class, pg_depend keeps its xmin.
 AGE_OF_INDEXES = """

@@ -9,7 +9,7 @@ import pytest
 from jobs.pitr.recovery import replay
 from jobs.repair import key_evidence
 from jobs.repair.from_transaction import logged_rows
-from jobs.repair.from_transaction.without_replay import printing, reading
+from jobs.repair.from_transaction.without_replay import printing, reading, sequence_positions
 from jobs.restore.target_server.names import temporary_database_name
 from jobs.runtime.interface import JobFailed
 from tests.dashboard.management.conftest import call as call
@@ -365,3 +365,15 @@ def test_a_user_who_signed_up_between_the_commits_is_no_stranger(repairs, users_
     job = repairs.repair(*each(first, second))
     assert bool(job.repair["replay_notice"]) == (users_in_backup == 500)
     assert shop.run("SELECT owner FROM cards ORDER BY 1") == [1, 50]
+
+
+def test_a_sequence_that_went_back_beyond_the_searched_wal_gives_no_row_to_a_stranger(repairs, monkeypatch):
+    monkeypatch.setattr(key_evidence.KeyEvidence, "_wal_since", lambda *_: iter(()))
+    monkeypatch.setattr(sequence_positions, "MAX_LATER_BYTES", 0)
+    shop = repairs.start(CARDS)
+    shop.run(f"{SIGN_UPS.format('old', 500)}; INSERT INTO cards VALUES (1, 1)")
+    shop.admin("CHECKPOINT")
+    mistake = shop.commit("DELETE FROM cards")
+    shop.run(f"DELETE FROM users; SELECT setval('users_id_seq', 1, false); {SIGN_UPS.format('new', 3)}")
+    repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run("TABLE cards") == []

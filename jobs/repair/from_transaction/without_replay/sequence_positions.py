@@ -18,6 +18,7 @@ from psycopg.types.json import Jsonb
 from jobs.repair.from_transaction.found_rows import KEY_SEQUENCES, FoundRows, with_parents
 from jobs.repair.from_transaction.without_replay import NeedsReplay
 from jobs.repair.from_transaction.without_replay.earlier_wal import EarlierWal
+from jobs.repair.key_history import MAX_WAL_BYTES
 from jobs.repair.rows.changes import Part
 from jobs.repair.rows.key_columns import IS_PLAIN
 from jobs.repair.rows.strangers import named_parents
@@ -29,6 +30,9 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD
 from pgbr.postgres.wal.walker import file_key
 
+# Without the exact position, only the later WAL shows that a sequence went back. The search of that WAL
+# starts a little before the commit, and more is written until it runs.
+MAX_LATER_BYTES = MAX_WAL_BYTES * 3 // 4
 SEQUENCES = f"""
 SELECT DISTINCT n.nspname::text, s.relname::text, s.oid, s.relfilenode, {IS_PLAIN} AND seqincrement > 0,
     coalesce(pg_partition_root(a.attrelid)::oid, a.attrelid), a.attname::text,
@@ -97,10 +101,11 @@ def add_positions(
     found: FoundRows,
     sequences: list[LiveSequence],
     wal: EarlierWal,
+    later_bytes: int,
     database_oid: int,
     base_backup: Session,
 ) -> None:
-    """Fill `found.last_values`, once it has the old rows."""
+    """Fill `found.last_values`, once it has the old rows. `later_bytes` of WAL follow the mistake."""
     backed_up = dict(base_backup.execute(IN_BASE_BACKUP, [[one.oid for one in sequences]]))
     for sequence in sequences:
         file = file_key(database_oid, sequence.filenode)
@@ -111,6 +116,11 @@ def add_positions(
         highest = max(_issued_before(found, sequence, wal.next_records.get(file)), default=None)
         if highest is None:
             continue
+        if later_bytes > MAX_LATER_BYTES:
+            raise NeedsReplay(
+                "too much WAL has been written since to check that the sequence "
+                f"{qualified_name(sequence.key)} was not set back"
+            )
         if position := backed_up.get(sequence.filenode):
             _require_issued(sequence, position - sequence.margin)
         # Several tables can share a sequence.
