@@ -29,6 +29,16 @@ SHORT = {"HEARTBEAT_SECONDS": 1, "STALE_SECONDS": 10, "POLL_SECONDS": 0.5, "SHUT
 SHORTEST = SHORT | {"HEARTBEAT_SECONDS": 0.3, "STALE_SECONDS": 3}
 
 
+def drop_own_database(session, name):
+    """Drop a database on the metadata server, in spite of open connections.
+
+    WITH (FORCE) would fail during an autovacuum, which this role may not terminate.
+    """
+    own_sessions = "pg_stat_activity WHERE datname = %s AND usename = user"
+    session.execute(f"SELECT pg_terminate_backend(pid) FROM {own_sessions}", [name])
+    session.execute(f'DROP DATABASE "{name}"')
+
+
 def database_url() -> str:
     """Return the URL of the test database that Django is connected to."""
     given = connection.settings_dict

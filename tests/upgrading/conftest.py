@@ -6,12 +6,7 @@ import uuid
 import psycopg
 import pytest
 
-from tests.workers import CHECKOUT, database_url
-
-# DROP DATABASE ... WITH (FORCE) fails during an autovacuum, which this role may not terminate.
-END_OWN_SESSIONS = (
-    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s AND usename = user"
-)
+from tests.workers import CHECKOUT, database_url, drop_own_database
 
 
 @pytest.fixture
@@ -43,5 +38,4 @@ def empty_database():
 
         yield create
         for name in names:
-            session.execute(END_OWN_SESSIONS, [name])
-            session.execute(f"DROP DATABASE {name}")
+            drop_own_database(session, name)

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 from uuid import UUID
 
+import psycopg
 import pytest
 from django.contrib.auth.models import User
 from django.db import connection
@@ -29,7 +30,7 @@ from schedules import self_backup
 from schedules.models import Schedule
 from tests.jobs.backup.conftest import Backups, Source, in_a_thread
 from tests.jobs.backup.restore_tools import toolset
-from tests.workers import database_url
+from tests.workers import database_url, drop_own_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -49,9 +50,9 @@ def restore_metadata_database(dump: Path) -> None:
     environment = {"PATH": "/usr/bin:/bin"} | tools.environment()
     connection.close()
     close_shared_connection()
-    for statement in (f'DROP DATABASE "{name}" WITH (FORCE)', f'CREATE DATABASE "{name}"'):
-        psql = [str(tools.bin / "psql"), "-X", "-v", "ON_ERROR_STOP=1", "-c", statement, f"{server}/postgres"]
-        subprocess.run(psql, env=environment, check=True, capture_output=True)
+    with psycopg.connect(f"{server}/postgres", autocommit=True) as session:
+        drop_own_database(session, name)
+        session.execute(f'CREATE DATABASE "{name}"')
     restore = [
         str(tools.bin / "pg_restore"),
         "--no-owner",
