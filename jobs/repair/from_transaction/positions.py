@@ -61,6 +61,10 @@ POSITIONS = {
         SELECT * FROM versions v WHERE NOT EXISTS (SELECT FROM later WHERE old = v.tid AND file = v.file)
     """,
 }
+NEW_OF_SINGLE_STEPS = """
+CREATE UNLOGGED TABLE positions AS
+SELECT lsn, coalesce(new_file, file) AS file, new AS tid FROM steps WHERE new IS NOT NULL
+"""
 MAX_FILES_WITHOUT_INDEX = 8
 
 
@@ -73,7 +77,10 @@ def find_positions(session: Session, steps: Path, files: Collection[str], side: 
     if side == "new":
         session.execute(JOIN_MOVES)
     session.execute(LATER)
-    session.execute(POSITIONS[side])
+    if side == "new" and not session.execute("SELECT FROM later LIMIT 1").rowcount:
+        session.execute(NEW_OF_SINGLE_STEPS)  # This saves an index lookup for each row.
+    else:
+        session.execute(POSITIONS[side])
     return count_positions(session, files)
 
 

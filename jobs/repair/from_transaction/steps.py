@@ -84,7 +84,7 @@ class Steps:
     def add(self, lines: str) -> None:
         """Add the transaction's records among pg_waldump's lines, or raise `UnreadableWal`."""
         for kind, pattern in self._patterns.items():
-            records = pattern.findall(lines) if f"desc: {kind}" in lines else []
+            records = pattern.findall(lines) if re.search(rf"desc: {kind}\b", lines) else []
             if self._xids:
                 records = [record for record in records if record[0] in self._xids]
             if not records:

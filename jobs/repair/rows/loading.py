@@ -75,8 +75,6 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
         analyze(session, staged)
         with sets.hashed_joins(session):
             _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
-        if not has_rows(session, staged.plan):
-            session.execute(f"TRUNCATE {staged.plan}")  # Otherwise, each scan under the lock reads dead rows.
     describe_changes(session, staged)
     return staged
 
@@ -127,6 +125,10 @@ def _restore_old_types(session: Session, staged: Staged) -> None:
 def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
     """Move the updated rows from the plan, which has all old rows so far, to their own table."""
     old, new, plan = staged.old, staged.new, staged.plan
+    if not has_rows(session, f"{plan} p WHERE NOT EXISTS (SELECT FROM {new} n WHERE n.pgbr_n = p.pgbr_n)"):
+        # All rows move. After a DELETE, each scan under the lock would read their dead versions.
+        session.execute(f"INSERT INTO {old} ({columns}) SELECT {columns} FROM {plan}; TRUNCATE {plan}")
+        return
     # Deleting a row in order to insert another with its key would cascade to the children of both.
     fixed = [one.name for one in staged.stored if one.always_identity]
     session.execute(f"""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
@@ -198,27 +199,38 @@ class Staged:
 
 def same_value(one: str, other: str, column: LiveColumn) -> str:
     """Return `same_text` for one column, without the slow conversion to text if its type allows."""
-    if column.base_type in EXACT_TYPES:
-        name = quote_identifier(column.name)
-        return f"({one}.{name} IS NOT DISTINCT FROM {other}.{name})"
+    name = quote_identifier(column.name)
+    is_equal = f"{one}.{name} IS NOT DISTINCT FROM {other}.{name}"
+    plain_type = re.sub(r"\(.*\)", "", column.base_type)  # without a length or a precision
+    if plain_type in EXACT_TYPES:
+        return f"({is_equal})"
+    if plain_type in ("text", "character varying"):
+        return f'({is_equal} COLLATE "C")'
+    if plain_type == "numeric":
+        return f"({is_equal} AND scale({one}.{name}) IS NOT DISTINCT FROM scale({other}.{name}))"
     return same_text(one, other, [column.name])
 
 
 def describe_changes(session: Session, staged: Staged) -> None:
     """Set the fields of `staged` that depend on its rows, and drop the updates that change nothing."""
-    old, new = staged.old, staged.new
     analyze(session, staged)
-    pair = f"{old} o WHERE o.pgbr_n = n.pgbr_n"
     columns = {column.name: column for column in staged.columns}
-    differences = ", ".join(f"bool_or(NOT {same_value('o', 'n', columns[name])})" for name in staged.names)
-    differs = session.execute(f"SELECT {differences} FROM {new} n JOIN {old} o USING (pgbr_n)").fetchone()
-    staged.changed = [name for name, differ in zip(staged.names, differs or (), strict=True) if differ]
+    is_same = [same_value("o", "n", columns[name]) for name in staged.names]
+    is_update = "o.pgbr_n IS NOT NULL"
+    differences = ", ".join(f"bool_or({is_update} AND NOT {condition})" for condition in is_same)
+    # One query answers everything, because joining many rows is slow.
+    ((has_deletes, has_replacements, has_idle_updates, differs),) = session.execute(f"""
+        SELECT bool_or(o.pgbr_n IS NULL), bool_or(n.pgbr_replaces),
+            bool_or({" AND ".join([is_update, *is_same])}), ARRAY[{differences}]::bool[]
+        FROM {staged.new} n LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n""")
+    staged.changed = [name for name, differ in zip(staged.names, differs, strict=True) if differ]
     staged.has_inserts = has_rows(session, staged.plan)
-    staged.has_deletes = has_rows(session, f"{new} n WHERE NOT EXISTS (SELECT FROM {pair})")
-    staged.has_replacements = has_rows(session, f"{new} WHERE pgbr_replaces")
-    if session.execute(
-        f"DELETE FROM {new} n USING {pair} AND {same_text('o', 'n', staged.changed)}"
-    ).rowcount:
+    staged.has_deletes = bool(has_deletes)
+    staged.has_replacements = bool(has_replacements)
+    if has_idle_updates:
+        session.execute(f"""
+            DELETE FROM {staged.new} n USING {staged.old} o
+            WHERE o.pgbr_n = n.pgbr_n AND {same_text("o", "n", staged.changed)}""")
         analyze(session, staged)
 
 
