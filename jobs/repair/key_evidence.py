@@ -13,6 +13,7 @@ from tempfile import mkdtemp
 
 from jobs.errors import ServiceError
 from jobs.models import PitrServer, RestoreJob
+from jobs.models.pitr import WalGap
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.transactions.scan import files_of, read_batches
 from jobs.pitr.wal.wal_files import segment_bytes_of
@@ -56,7 +57,10 @@ EMPTIED = (
 
 
 class KeyEvidence:
-    """The evidence for one job, which holds the `lock` on its target. `folder` is the job's directory."""
+    """The evidence for one job, which holds the `lock` on its target. `folder` is the job's directory.
+
+    It `has_all_wal` if it has searched the WAL from the source's time until now, without a gap.
+    """
 
     def __init__(
         self, job: Job, order: RepairOrder, lock: TargetLock, folder: Path, control: JobControl
@@ -68,6 +72,7 @@ class KeyEvidence:
         self._control = control
         self._start = _start_of(order)
         self._warnings: list[str] = []
+        self.has_all_wal = False
         self.history = KeyHistory(_identify(lock.require_target_session()))
         self.history.truncated = self._truncated(
             order.source if isinstance(order.source, OldState) else self._start
@@ -86,6 +91,8 @@ class KeyEvidence:
         found = {}
         with read_only_transaction(session):
             positions = [*changes.sequences, *_highest_keys(session, changes)]
+            if not self.has_all_wal:  # These sequences had not gone back when the preview read them.
+                positions += changes.estimated
             for table in _unsettled_tables(session, changes):
                 if reissued := self.history.reissued(session, catalog.describe(session, table), positions):
                     found[table] = reissued
@@ -173,7 +180,8 @@ class KeyEvidence:
             if not session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount:
                 return {}
         since, _ = self._start.span(self._order.database)
-        wait_until_stored(server, is_running=False)  # A sequence may have been set back seconds ago.
+        if wait_until_stored(server, is_running=False):  # A sequence may have been set back seconds ago.
+            self.has_all_wal = not WalGap.objects.filter(server=server, detected_at__gt=since).exists()
         found = {}
         for file, starts in starts_since(self._wal_since(server, since), since, server.major or 0).items():
             database_oid, filenode = split_file_key(file)
@@ -197,9 +205,11 @@ class KeyEvidence:
                     yield batch
                     remaining -= len(batch.data)
                     if remaining < 0:
+                        self.has_all_wal = False
                         return
             except (ServiceError, PgToolsError, StoreError, CannotDecrypt) as error:
                 self._control.check()
+                self.has_all_wal = False
                 if self._order.preview_id is None:  # Applying a preview needs neither the WAL nor its key.
                     self._warnings.append(f"pgbr could not look for sequences that were set back. {error}")
 

@@ -53,6 +53,7 @@ OLDER_PREVIEW = (
     "them could write wrong rows. Start a new preview."
 )
 LOCK_RETRY_SECONDS = 1.0
+UNSEARCHED_WAL = "not all later WAL could be searched for a sequence that was set back"
 NOT_STORED = "The rows are too many to store, so applying them reads the source again."
 
 
@@ -105,6 +106,7 @@ class _Run:
     origins: list[Origin] = field(default_factory=list)
     shown: list[Sample] = field(default_factory=list)
     is_stored: bool | None = None
+    has_previewed_rows: bool = False
 
     @property
     def flags(self) -> RestoreFlags:
@@ -193,7 +195,13 @@ class _Run:
     def _read_changes(self, lock: TargetLock) -> Changes:
         evidence = KeyEvidence(self.job, self.order, lock, self.folder, self.control)
         changes = self._read_source(lock, evidence.history)
-        if not self.order.policy.trust_keys and evidence.complete(changes):
+        if self.order.policy.trust_keys:
+            return changes
+        if changes.estimated and not evidence.has_all_wal and not self.has_previewed_rows:
+            self.changes = self._transaction_changes(replay_reason=UNSEARCHED_WAL)
+            self.is_stored = None
+            changes = self._read_source(lock, evidence.history)
+        if evidence.complete(changes):
             self.is_stored = None
         return changes
 
@@ -215,12 +223,20 @@ class _Run:
         self.shown = comparison.samples
         return comparison.changes
 
-    def _transaction_changes(self) -> Changes:
+    def _transaction_changes(self, replay_reason: str = "") -> Changes:
         source, keys = self.order.source, self.order.keys
         assert isinstance(source, Transactions)  # noqa: S101  # The callers have checked it.
-        target = None if source.forces_replay else self.conninfo
+        target = None if source.forces_replay or replay_reason else self.conninfo
         return transaction_changes(
-            self.job, source.server, source.ids, keys, self.folder, self.control, target, self._note_replay
+            self.job,
+            source.server,
+            source.ids,
+            keys,
+            self.folder,
+            self.control,
+            target,
+            self._note_replay,
+            replay_reason,
         )
 
     def _note_replay(self, notice: str) -> None:
@@ -241,6 +257,7 @@ class _Run:
             shutil.rmtree(folder, ignore_errors=True)
         elif holder.recovery and (backup_id := holder.recovery["base_backup_id"]):
             record_base_backup(self.job, self.control, backup_id)
+        self.has_previewed_rows = changes is not None and holder.id == self.order.preview_id
         return changes
 
     def _keep(self, changes: Changes, report: RepairReport) -> list[str]:

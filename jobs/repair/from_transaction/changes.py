@@ -50,11 +50,13 @@ def transaction_changes(
     control: JobControl,
     target: Conninfo | None = None,
     on_replay: Callable[[str], object] = str,
+    replay_reason: str = "",
 ) -> Changes:
     """Save the old and new rows in the directory "changes" of the scratch directory `folder`.
 
-    `ids` are in the order of their commits. Without the live database `target`, the WAL is always replayed.
-    `on_replay` gets the reason for a replay before it starts, and again with its cost once that is known.
+    `ids` are in the order of their commits. Without the live database `target`, the WAL is always replayed,
+    for `replay_reason` or at the user's request. `on_replay` gets the reason for a replay before it starts,
+    and again with its cost once that is known.
 
     Progress is saved to the history of `job`, if any. The temporary server is gone on return. Raise
     `JobFailed`, `HandBack` or `Stopped`.
@@ -70,7 +72,7 @@ def transaction_changes(
             stack.enter_context(report_progress(job, control, progress))
         selected = read_selected(ids, routes, folder, control)
         with refusals.as_refusal(None if selected.is_several else selected.commits[0]):
-            found = _find_rows(selected, target, on_replay, progress, control)
+            found = _find_rows(selected, target, replay_reason, on_replay, progress, control)
             changes = found.to_changes(selected.warnings)
         if selected.is_several:
             _add_unselected(changes, selected, found, control)
@@ -81,11 +83,11 @@ def transaction_changes(
 def _find_rows(
     selected: Selected,
     target: Conninfo | None,
+    reason: str,
     on_replay: Callable[[str], object],
     progress: Progress,
     control: JobControl,
 ) -> FoundRows:
-    reason = "you asked for one"
     if target is not None:
         try:
             found = reading.find_rows(selected, target, progress, control)
@@ -94,7 +96,7 @@ def _find_rows(
         else:
             progress.log_tail.add("pgbr: The rows were read from the WAL, without recovering their tables.")
             return found
-    notice = f"The rows come from a replay, because {reason}."
+    notice = f"The rows come from a replay, because {reason or 'you asked for one'}."
     progress.log_tail.add(f"pgbr: {notice}")
     on_replay(notice)
     recoveries = Replay(selected, progress, control)

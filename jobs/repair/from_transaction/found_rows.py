@@ -41,7 +41,7 @@ class FoundRows:
     """A reader's result. The rows are in the new directory `folder`, in files that `path` names.
 
     - `tables` has those with rows on either side, by the OID that they had first.
-    - `last_values` are the positions of sequences before the first commit.
+    - `last_values` are the positions of sequences before the first commit. `estimated` is as in `Changes`.
     - `unlogged` are the names of the database's unlogged tables.
     - For several transactions, `mixed` has the numbers of each table's mixed rows, and `tree_files` has the
       table's OID for the file of each partition, changed or not.
@@ -54,6 +54,7 @@ class FoundRows:
         self.encoding = ""
         self.tables: dict[int, TableChanges] = {}
         self.last_values: dict[RelationKey, int] = {}
+        self.estimated: list[SequencePosition] = []
         self.unlogged: list[str] = []
         self.mixed: dict[int, set[int]] = defaultdict(set)
         self.tree_files: dict[int, int] = {}
@@ -90,7 +91,8 @@ class FoundRows:
                 with suppress(FileNotFoundError):
                     self.path(oid, part).rename(rows_file(self.folder, index, part))
         sequences = [SequencePosition(key, value, is_called=True) for key, value in self.last_values.items()]
-        return Changes(self.folder, tables, self.encoding, sequences, [*warnings, *self.warnings()])
+        warnings = [*warnings, *self.warnings()]
+        return Changes(self.folder, tables, self.encoding, sequences, warnings, estimated=self.estimated)
 
 
 def with_parents(session: Session, tables: list[int]) -> list[int]:

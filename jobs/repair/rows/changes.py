@@ -143,6 +143,8 @@ class Changes:
     `key_sequences`). In the `emptied` tables, new rows may have taken old keys (see `reused_keys`).
     `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
     values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
+    For each of the `sequences` whose position is only a lower bound, `estimated` has its live position at the
+    time when the rows were read.
     """
 
     folder: Path
@@ -158,6 +160,7 @@ class Changes:
     others: list[OtherChanges] = field(default_factory=list)
     reissued: list[ReissuedKeys] = field(default_factory=list)
     source: Identifiers = field(default_factory=Identifiers)
+    estimated: list[SequencePosition] = field(default_factory=list)
 
     @property
     def is_set(self) -> bool:
@@ -173,12 +176,11 @@ class Changes:
     def load(cls, folder: Path) -> Changes:
         values = json.loads((folder / DESCRIPTION_FILE).read_text(encoding="ascii"))
         tables = [TableChanges.from_dict(table) for table in values["tables"]]
-        sequences = [SequencePosition(**one | {"key": tuple(one["key"])}) for one in values["sequences"]]
         return cls(
             folder,
             tables,
             values["encoding"],
-            sequences,
+            _positions(values["sequences"]),
             values["warnings"],
             restarted=[(schema, name) for schema, name in values.get("restarted", ())],
             emptied=[(schema, name) for schema, name in values.get("emptied", ())],
@@ -188,7 +190,12 @@ class Changes:
             others=[OtherChanges(**one) for one in values.get("others", ())],
             reissued=[ReissuedKeys(**one) for one in values.get("reissued", ())],
             source=Identifiers(**values.get("source", {})),
+            estimated=_positions(values.get("estimated", [])),
         )
+
+
+def _positions(stored: list[dict[str, Any]]) -> list[SequencePosition]:
+    return [SequencePosition(**one | {"key": tuple(one["key"])}) for one in stored]
 
 
 def rows_file(folder: Path, index: int, side: Part) -> Path:

@@ -7,14 +7,16 @@ from uuid import uuid4
 import pytest
 
 from jobs.pitr.recovery import replay
+from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.repair import key_evidence
 from jobs.repair.from_transaction import logged_rows
-from jobs.repair.from_transaction.without_replay import printing, reading, sequence_positions
+from jobs.repair.from_transaction.without_replay import printing, reading
 from jobs.restore.target_server.names import temporary_database_name
 from jobs.runtime.interface import JobFailed
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.indexing import tools_of
+from tests.jobs.pitr.recovering import run_queued
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
@@ -367,13 +369,40 @@ def test_a_user_who_signed_up_between_the_commits_is_no_stranger(repairs, users_
     assert shop.run("SELECT owner FROM cards ORDER BY 1") == [1, 50]
 
 
-def test_a_sequence_that_went_back_beyond_the_searched_wal_gives_no_row_to_a_stranger(repairs, monkeypatch):
-    monkeypatch.setattr(key_evidence.KeyEvidence, "_wal_since", lambda *_: iter(()))
-    monkeypatch.setattr(sequence_positions, "MAX_LATER_BYTES", 0)
+def lose_the_first_users_card(repairs):
     shop = repairs.start(CARDS)
     shop.run(f"{SIGN_UPS.format('old', 500)}; INSERT INTO cards VALUES (1, 1)")
     shop.admin("CHECKPOINT")
-    mistake = shop.commit("DELETE FROM cards")
+    return shop, shop.commit("DELETE FROM cards")
+
+
+def reuse_the_users_keys(shop):
+    shop.admin("SELECT pg_switch_wal()")
     shop.run(f"DELETE FROM users; SELECT setval('users_id_seq', 1, false); {SIGN_UPS.format('new', 3)}")
+
+
+def test_a_sequence_that_went_back_beyond_the_searched_wal_gives_no_row_to_a_stranger(repairs, monkeypatch):
+    shop, mistake = lose_the_first_users_card(repairs)
+    monkeypatch.setattr(key_evidence, "MAX_WAL_BYTES", 0)
+    reuse_the_users_keys(shop)
     repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run("TABLE cards") == []
+
+
+def test_a_sequence_that_went_back_long_after_the_preview_gives_no_row_to_a_stranger(repairs, monkeypatch):
+    shop, mistake = lose_the_first_users_card(repairs)
+    preview = repairs.repair(*each(mistake), "--preview")
+    assert "replay_notice" not in preview.repair
+    monkeypatch.setattr(key_evidence, "MAX_WAL_BYTES", 0)
+    reuse_the_users_keys(shop)
+    repairs.repair("--apply", preview.id, "--skip-conflicts")
+    assert shop.run("TABLE cards") == []
+
+
+def test_a_sequence_that_went_back_in_unstored_wal_gives_no_row_to_a_stranger(repairs, monkeypatch):
+    monkeypatch.setattr(key_evidence, "wait_until_stored", wait_until_stored)
+    shop, mistake = lose_the_first_users_card(repairs)
+    repairs.enqueue(*each(mistake), "--skip-conflicts")
+    reuse_the_users_keys(shop)
+    assert run_queued().status == "completed"
     assert shop.run("TABLE cards") == []

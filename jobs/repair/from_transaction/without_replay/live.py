@@ -102,7 +102,6 @@ class Definitions:
     definers: dict[int, str]
     unlogged: list[str]
     tree_files: dict[int, int]
-    current_lsn: int
 
 
 @dataclass(frozen=True)
@@ -161,7 +160,6 @@ def _read_definitions(session: Session, files: Collection[str]) -> Definitions:
     type_oids = _types_within(session, oids)
     sequences = read_sequences(session, list(tables))
     used = {"classes": oids + [one.oid for one in sequences], "types": type_oids}
-    ((current_lsn,),) = session.execute("SELECT (pg_current_wal_lsn() - '0/0')::bigint")
     return Definitions(
         catalog,
         leaves,
@@ -172,7 +170,6 @@ def _read_definitions(session: Session, files: Collection[str]) -> Definitions:
         dict(session.execute(DEFINERS, used)),
         unlogged_tables(session),
         tree_files(session, list(tables)),
-        current_lsn,
     )
 
 

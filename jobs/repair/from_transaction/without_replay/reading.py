@@ -138,8 +138,7 @@ class _Reader:
         self.progress.begin("decoding rows")
         self._print(found, types)
         database_oid = definitions.catalog.database_oid
-        later_bytes = definitions.current_lsn - self.selected.commits[0].stop.lsn
-        add_positions(found, definitions.sequences, earlier, later_bytes, database_oid, self.session)
+        add_positions(found, definitions.sequences, earlier, database_oid, self.session)
         return found
 
     def _create_types(self) -> dict[Leaf, RowType]:

@@ -3,7 +3,8 @@
 They show later whether a sequence has gone back, so the live positions cannot stand in for them. The first
 use of a sequence after a checkpoint is always logged. So either the WAL that was read has the position, or
 the sequence was idle. In that case, it had reached each of its numbers that an old row has or refers to, and
-only those numbers matter to the revert.
+only those numbers matter to the revert. Such an estimate is too low to show that the sequence went back, so
+it is valid only together with a search of all later WAL (see `jobs.repair.key_evidence`).
 """
 
 from __future__ import annotations
@@ -18,7 +19,6 @@ from psycopg.types.json import Jsonb
 from jobs.repair.from_transaction.found_rows import KEY_SEQUENCES, FoundRows, with_parents
 from jobs.repair.from_transaction.without_replay import NeedsReplay
 from jobs.repair.from_transaction.without_replay.earlier_wal import EarlierWal
-from jobs.repair.key_history import MAX_WAL_BYTES
 from jobs.repair.rows.changes import Part
 from jobs.repair.rows.key_columns import IS_PLAIN
 from jobs.repair.rows.strangers import named_parents
@@ -30,9 +30,6 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD
 from pgbr.postgres.wal.walker import file_key
 
-# Without the exact position, only the later WAL shows that a sequence went back. The search of that WAL
-# starts a little before the commit, and more is written until it runs.
-MAX_LATER_BYTES = MAX_WAL_BYTES * 3 // 4
 SEQUENCES = f"""
 SELECT DISTINCT n.nspname::text, s.relname::text, s.oid, s.relfilenode, {IS_PLAIN} AND seqincrement > 0,
     coalesce(pg_partition_root(a.attrelid)::oid, a.attrelid), a.attname::text,
@@ -101,11 +98,10 @@ def add_positions(
     found: FoundRows,
     sequences: list[LiveSequence],
     wal: EarlierWal,
-    later_bytes: int,
     database_oid: int,
     base_backup: Session,
 ) -> None:
-    """Fill `found.last_values`, once it has the old rows. `later_bytes` of WAL follow the mistake."""
+    """Fill `found.last_values` and `found.estimated`, once it has the old rows."""
     backed_up = dict(base_backup.execute(IN_BASE_BACKUP, [[one.oid for one in sequences]]))
     for sequence in sequences:
         file = file_key(database_oid, sequence.filenode)
@@ -116,11 +112,7 @@ def add_positions(
         highest = max(_issued_before(found, sequence, wal.next_records.get(file)), default=None)
         if highest is None:
             continue
-        if later_bytes > MAX_LATER_BYTES:
-            raise NeedsReplay(
-                "too much WAL has been written since to check that the sequence "
-                f"{qualified_name(sequence.key)} was not set back"
-            )
+        found.estimated.append(SequencePosition(sequence.key, sequence.last_issued or 0, is_called=True))
         if position := backed_up.get(sequence.filenode):
             _require_issued(sequence, position - sequence.margin)
         # Several tables can share a sequence.

@@ -1,0 +1,17 @@
+"""Fixtures for all tests of repairs."""
+
+import pytest
+
+from jobs.pitr.recovery.latest import wait_until_stored
+from jobs.repair import key_evidence
+
+
+@pytest.fixture(autouse=True)
+def wal_counts_as_stored(monkeypatch):
+    """These tests store the WAL before each job, and have no running receiver that would confirm it."""
+
+    def wait(server, *, is_running):
+        wait_until_stored(server, is_running=is_running)
+        return True
+
+    monkeypatch.setattr(key_evidence, "wait_until_stored", wait)
