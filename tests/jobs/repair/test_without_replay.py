@@ -392,7 +392,7 @@ def test_a_sequence_that_went_back_beyond_the_searched_wal_gives_no_row_to_a_str
 def test_a_sequence_that_went_back_long_after_the_preview_gives_no_row_to_a_stranger(repairs, monkeypatch):
     shop, mistake = lose_the_first_users_card(repairs)
     preview = repairs.repair(*each(mistake), "--preview")
-    assert "replay_notice" not in preview.repair
+    assert not preview.repair["replay_notice"]
     monkeypatch.setattr(key_evidence, "MAX_WAL_BYTES", 0)
     reuse_the_users_keys(shop)
     repairs.repair("--apply", preview.id, "--skip-conflicts")
