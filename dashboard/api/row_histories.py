@@ -35,6 +35,11 @@ Kind = Literal["deleted", "updated", "inserted"]
 
 
 class HistoryOptions(RequestBody):
+    search: str = Field(
+        default="",
+        description="A text that changed or deleted rows contain, in any letter case. It is not a pattern.",
+        json_schema_extra=WRITE_ONLY,
+    )
     where: list[str] = Field(
         default=[],
         description="Conditions on the row before or after a change, written as in a repair.",
@@ -49,7 +54,7 @@ class HistoryOptions(RequestBody):
 
 class HistoryRequest(RequestBody):
     database: str = Field(description="The name in pgbr of a database with point-in-time recovery.")
-    table: str
+    table: str = Field("", description="With `options.search`, the default is all tables.")
     since: str | None = Field(None, description="A time, as for a recovery. Default: a day before `until`.")
     until: str | None = Field(None, description="Default: now.")
     limit: int = Field(DEFAULT_LIMIT, description="The maximum number of changes whose values are listed.")
@@ -68,6 +73,8 @@ class HistoryChange(BaseModel):
     old: dict[str, str | None] | None = Field(description="The changed columns as text. Null for an insert.")
     new: dict[str, str | None] | None
     unread: list[str] = Field(description="The columns whose old or new value could not be read.")
+    table: str
+    labels: dict[str, str] = Field(description="By column, the row's name or title, and the matching text.")
 
 
 class HistoryEntry(BaseModel):
@@ -76,6 +83,7 @@ class HistoryEntry(BaseModel):
     counts: dict[str, int] = Field(description="The matching changes by kind, including unlisted ones.")
     changes: list[HistoryChange]
     by_pgbr: bool = Field(description="It was a repair or a table restore, which has Undo instead.")
+    reverted_by: str | None = Field(description="The ID of the job that has reverted it, wholly or in part.")
 
 
 class HistoryGap(BaseModel):
@@ -84,6 +92,8 @@ class HistoryGap(BaseModel):
     reason: str
     transaction: str | None = Field(description="A transaction without single rows, such as a TRUNCATE.")
     only_values: bool = Field(description="All transactions are listed, but not all of their rows.")
+    tables: list[str] = Field(description="The tables concerned, in a search of all tables.")
+    point: str | None = Field(description="The ID of the recovery point that has the missing rows.")
 
 
 class HistoryPage(Page[HistoryEntry]):
@@ -98,7 +108,7 @@ class HistoryPage(Page[HistoryEntry]):
 
 @router.post("/row-histories", response={202: Job}, url_name="start-row-history")
 def start_row_history(request: HttpRequest, body: HistoryRequest) -> JsonResponse:
-    """Queue a search for the changes to a table's rows. `warnings` says how much the job downloads."""
+    """Queue a search for changed rows. `warnings` says how much the job downloads."""
     user = caller(request)
     # The check is slow, so it runs outside the transaction that records the idempotency key.
     with in_options():

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from dashboard.management.text import format_time, printable
+from jobs.models import Database
+from jobs.pitr.points.recovery_points import table_pattern
 from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.pitr.servers import default_targets, name_on_server
 from jobs.row_history.display import Excerpt, changed_values, describe_counts, excerpt
-from jobs.row_history.result import Entry, History
+from jobs.row_history.result import Entry
 from jobs.row_history.stored import StoredHistory
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
@@ -22,8 +25,8 @@ NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 def format_history(result: StoredHistory) -> Iterator[str]:
     """Yield the changes first, so that the lines about what is missing stay on the screen."""
     for entry in result.history.entries:
-        yield from _format_entry(entry)
-    yield from format_coverage(result.history)
+        yield from _format_entry(entry, names_tables=not result.query.table)
+    yield from format_coverage(result)
     ids = result.revertible
     if len(ids) == 1:
         yield f"To preview a revert of the whole transaction, run `{_preview_command(result, ids[0])}`."
@@ -39,15 +42,19 @@ def format_history(result: StoredHistory) -> Iterator[str]:
         )
 
 
-def format_coverage(history: History) -> Iterator[str]:
+def format_coverage(result: StoredHistory) -> Iterator[str]:
     """Yield the lines that say which period was read, and what is missing from it."""
+    history = result.history
     period = f"from {format_time(history.since)} to {format_time(history.until)}"
     table = printable(history.table)
     if history.entries:
         yield f"Found {pluralize(len(history.entries), 'transaction')} in {table} {period}."
     else:
         yield f"Found no matching change in {table} {period}."
-        yield "A value must match exactly. Without `--where`, the changes to all rows are listed."
+        if result.query.search:
+            yield "The text is not a pattern, and quotes are part of it. Try one word."
+        else:
+            yield "A value must match exactly. Without `--where`, the changes to all rows are listed."
         yield "Other times were not read. An earlier `--since` can reach the start of the recovery window."
     if history.gaps:
         yield "This history is incomplete:"
@@ -55,17 +62,36 @@ def format_coverage(history: History) -> Iterator[str]:
         when = " to ".join(dict.fromkeys(map(format_exact_time, (gap.start, gap.end))))
         if gap.transaction:
             when += f", transaction {gap.transaction}"
-        yield f"  {when}: {printable(gap.reason)}"
+        yield f"  {when}: {printable(str(gap))}"
+        if gap.point:
+            recovery = recovery_command(result.database, gap.point, gap.tables or [history.table])
+            yield f"    To replace the present rows with those from just before, run `{recovery}`."
     for note in history.notes:
         yield f"note: {printable(note)}"
 
 
-def _format_entry(entry: Entry) -> Iterator[str]:
+def recovery_command(database: Database, point: str, tables: Sequence[str]) -> str:
+    words = [database.name, "--before", point, "--into", database.name]
+    for name in tables:
+        schema, _, table = name.partition(".")
+        words += ["--table", table_pattern(schema, table)]
+    return escape_controls(f"{command('recover')} {shlex.join(words)}")
+
+
+def _format_entry(entry: Entry, *, names_tables: bool) -> Iterator[str]:
     author = " (by pgbr)" if entry.by_pgbr else ""
+    if entry.reverted_by:
+        author = f" (reverted by job {entry.reverted_by})"
     yield f"{format_time(entry.time)}  {entry.transaction}  {describe_counts(entry)}{author}"
     for change in entry.changes:
         key = ", ".join(f"{name}={_literal(excerpt(value))}" for name, value in change.key.items())
-        yield escape_controls(f"  {change.kind} {key or 'a row'}")
+        line = f"  {change.kind} {key or 'a row'}"
+        if names_tables:
+            line += f" in {change.table}"
+        for name, label in change.labels.items():
+            if name not in change.key:
+                line += f", {name} {_literal(Excerpt(label))}"
+        yield escape_controls(line)
         for name, values in changed_values(change):
             yield escape_controls(f"    {name}: {' -> '.join(map(_literal, values))}")
     if unlisted := sum(entry.counts.values()) - len(entry.changes):
@@ -81,7 +107,7 @@ def _literal(value: Excerpt) -> str:
     if not NUMBER.fullmatch(text):
         # A backslash is doubled to tell it from an escaped control character.
         text = "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
-    return f"{'…' if value.is_cut_before else ''}{text}{'…' if value.is_cut_after else ''}"
+    return replace(value, text=text).with_marks
 
 
 def _preview_command(result: StoredHistory, transaction: str) -> str:

@@ -10,9 +10,9 @@ from django.contrib.auth.models import User
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database, PitrServer
 from jobs.pitr.servers import server_covering
-from jobs.repair.selections.selection import MAX_CONDITIONS
+from jobs.repair.selections.selection import MAX_CONDITIONS, NOT_TEXT
 from jobs.requests.repair import read_repair_choices
-from jobs.row_history.query import DEFAULT_LIMIT, MAX_LIMIT, HistoryQuery
+from jobs.row_history.query import DEFAULT_LIMIT, MAX_LIMIT, MAX_SEARCH_CHARS, HistoryQuery
 from jobs.row_history.stored import require_rights
 from pgbr.invocation import command
 
@@ -39,8 +39,16 @@ def read_query(
     since: datetime | None = None,
     until: datetime | None = None,
     limit: int = DEFAULT_LIMIT,
+    search: str = "",
 ) -> HistoryQuery:
     """Validate a query without contacting a server. Raises `InvalidValue` with the argument's name."""
+    search = search.strip()
+    if len(search) > MAX_SEARCH_CHARS or NOT_TEXT.search(search):
+        raise InvalidValue("search", f"`--search` takes a text of at most {MAX_SEARCH_CHARS} characters.")
+    if not table and (where or where_new or columns):
+        raise InvalidValue("table", "A column belongs to one table, so give `--table` too.")
+    if not (table or search):
+        raise InvalidValue("table", "Give `--search`, `--table` or both.")
     if not 1 <= limit <= MAX_LIMIT:
         raise InvalidValue("limit", f"`--limit` must be between 1 and {MAX_LIMIT:,}.")
     if until and not until.microsecond:  # Times are shown in seconds, and users copy them.
@@ -53,10 +61,17 @@ def read_query(
         raise InvalidValue("where_new", "A deleted row has no new values. Use `--where` instead.")
     try:
         given = read_repair_choices(
-            preview=True, tables=[table], where=where, where_new=where_new, columns=columns, only=only
+            preview=True,
+            tables=[table] if table else [],
+            where=where,
+            where_new=where_new,
+            columns=columns,
+            only=only,
         ).selection
     except InvalidValue as error:
         if error.field == "tables":
             error.field = "table"
         raise
-    return HistoryQuery(table, given.where, given.where_new, given.columns, given.only, since, until, limit)
+    return HistoryQuery(
+        table, given.where, given.where_new, given.columns, given.only, since, until, limit, search
+    )

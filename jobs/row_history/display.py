@@ -20,6 +20,10 @@ class Excerpt:
     is_cut_after: bool = False
     is_unread: bool = False
 
+    @property
+    def with_marks(self) -> str:
+        return f"{'…' if self.is_cut_before else ''}{self.text}{'…' if self.is_cut_after else ''}"
+
 
 def excerpt(value: str | None, difference: int = 0) -> Excerpt:
     """Cut a long value so that the character at the position `difference` is shown."""

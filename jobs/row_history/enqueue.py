@@ -21,7 +21,7 @@ from jobs.pitr.recovery.record import describe_request
 from jobs.pitr.servers import name_on_server
 from jobs.queue.enqueue import enqueue
 from jobs.row_history import stored
-from jobs.row_history.query import HistoryQuery
+from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.reader import check_history
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
 
@@ -53,7 +53,8 @@ def enqueue_history(order: HistoryOrder, notices: Sequence[str], *, by: User) ->
     server, database = order.server, order.database
     stored.require_rights(database, by)
     owner = database.user if database.user.is_superuser else by
-    columns = {"mode": ROW_HISTORY, "database_name": database.name, "source_name": order.query.table}
+    table = order.query.table or ALL_TABLES
+    columns = {"mode": ROW_HISTORY, "database_name": database.name, "source_name": table}
     # A worker of 1.2.0 takes this for a recovery. It fails it at once, for its mode and its lack of a target.
     payload = columns | {"database_id": str(database.id), PITR_KEY: str(server.id)}
     job_id = enqueue(Queue.RESTORE, owner.pk, payload, sealed_key=encrypt("\n".join(order.keys)))
@@ -69,7 +70,7 @@ def enqueue_history(order: HistoryOrder, notices: Sequence[str], *, by: User) ->
         **columns,
     )
     stored.put_query(job_id, order.query)
-    record_action(by, "row history", server, job=str(job_id), table=order.query.table)
+    record_action(by, "row history", server, job=str(job_id), table=table)
     return job_id
 
 

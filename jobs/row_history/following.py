@@ -13,6 +13,7 @@ from jobs.repair.decoding.catalog import Table
 from jobs.repair.decoding.decoder import Decoder
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history.layouts import Layout, layout_of
+from jobs.row_history.query import HistoryQuery
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import catalog_pages
 from pgbr.postgres.wal.control_records import Ending
@@ -25,11 +26,15 @@ from pgbr.postgres.wal.walker import file_key, split_file_key
 
 
 class Event(NamedTuple):
-    """Why a commit makes the history incomplete: at its own time, or also before or after it."""
+    """Why a commit makes the history incomplete: at its own time, or also before or after it.
+
+    With `only_values`, it hides no transaction that the query could match.
+    """
 
     reason: str
     before: bool = False
     after: bool = False
+    only_values: bool = False
 
 
 NAME, TABLESPACE = slice(4, 72), slice(92, 96)  # in a row of pg_class. The name includes the schema.
@@ -59,12 +64,12 @@ OUTDATED = Event("The database has not yet replayed a rewrite of the table. Try 
 class Follower:
     """Tracks which files hold a table's rows at the current position in the WAL.
 
-    `files` are all those to read. Each has one of the `layouts` or `catalogs`, or else is a TOAST table.
+    It adds itself to `files`, which the followers of a scan share, for each file to read. Such a file has one
+    of the `layouts` or `catalogs`, or else is a TOAST table.
 
     `copies` are the files that another table is filling, before it swaps them with this one's. While the
     database `is_private`, a restore or a refresh prepares it under a temporary name. `unproven` are the
-    relations that may have been unlogged or in an unknown file all along. `searched` are the names of the
-    columns in the query.
+    relations that may have been unlogged or in an unknown file all along.
     """
 
     def __init__(
@@ -76,13 +81,18 @@ class Follower:
         major: int,
         *,
         is_private: bool,
-        searched: set[str],
+        query: HistoryQuery,
+        files: dict[int, Follower],
     ) -> None:
         self._live, self._base, self._decoder, self._major = live, base, decoder, major
         self._relations = base.relations | live.relations
         self.is_private = is_private
         self.is_partition = live.relations[live.oid].is_partition
-        self._searched = searched
+        self.name = ".".join(live.name)
+        self.files = files
+        self.empty: set[int] = set()  # the relations that were created in the scan, and have had no row
+        self._query = query
+        self._searched = query.named_columns
         self._swaps = recorded.swaps
         self.layouts: dict[int, Layout] = {}
         self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
@@ -92,6 +102,7 @@ class Follower:
         self._owners: dict[int, int] = {}
         self._toast_oids: set[int] = set()
         self._creators: dict[int, int] = {}
+        self._detached: set[int] = set()
         self._renames: dict[int, str] = {}
         self._events: dict[int, list[Event]] = defaultdict(list)
         self._uncommitted = _defining_xids(live) - _defining_xids(base)
@@ -99,13 +110,22 @@ class Follower:
             self.catalogs[self._key(catalog.class_file)] = self._read_class
             self.catalogs[self._key(catalog.inherits_file)] = self._read_inheritance
             self.catalogs[file_key(0, catalog.database_file)] = self._read_database
-            if searched:
+            if self._searched:
                 self.catalogs[self._key(catalog.attribute_file)] = self._read_attribute
-        self.files = set(self.catalogs)
+        self.files.update(dict.fromkeys(self.catalogs, self))
         self._add_known_files(recorded)
         for column in live.relations[live.oid].columns:
             if not column.type.oid and column.defined_by in self._uncommitted:
-                self._events[column.defined_by].append(COLUMN_DROPPED)
+                self._events[column.defined_by].append(self._column_drop(column.defined_by))
+
+    def _column_drop(self, xid: int) -> Event:
+        """A transaction that also added a column may have replaced values that the query is about."""
+        altered = {name for name, column in self._live.columns.items() if column.defined_by == xid}
+        if self._query.columns:
+            altered &= set(self._query.columns)
+        is_unrelated = bool(self._searched) and not altered
+        hides_nothing = is_unrelated or not self._query.can_match("updated")
+        return COLUMN_DROPPED._replace(only_values=hides_nothing and not self._query.search)
 
     def start_at(self, lsn: int) -> None:
         """Note the copies of a pg_repack that is already running where the scan starts."""
@@ -113,6 +133,7 @@ class Follower:
 
     def saw_write(self, file: int) -> None:
         self.unproven.discard(self._owners[file])
+        self.empty.discard(self._owners[file])
 
     def is_attached(self, file: int, xid: int) -> bool:
         """Return whether a file certainly belongs to the table when a transaction writes to it."""
@@ -146,8 +167,11 @@ class Follower:
             if xid in self._renames:
                 self.is_private = is_temporary_name(self._renames.pop(xid))
         # The rows of a catalog that was itself rewritten may not have been read.
-        if not events and not self.layouts.keys().isdisjoint(ending.removed_files):
+        removed = {self._owners[file] for file in ending.removed_files if file in self._owners}
+        if not events and removed - self._detached:
             events.append(REMOVED)
+        if DETACHED in events and ATTACHED not in events and not self._query.can_match("deleted"):
+            events = [event for event in events if event != DETACHED]
         self._mark_committed(self._uncommitted.intersection(ending.xids))
         return events
 
@@ -183,14 +207,14 @@ class Follower:
     def _add_file(self, oid: int, file: int) -> None:
         if file:
             key = self._key(file)
-            self.files.add(key)
+            self.files[key] = self
             self._owners[key] = oid
             self.layouts[key] = layout_of(oid, file, self._live, self._base, self._uncommitted, self._decoder)
 
     def _add_toast(self, oid: int, file: int) -> None:
         if oid:
             self._toast_oids.add(oid)
-            self.files.add(self._key(file))
+            self.files[self._key(file)] = self
 
     def _key(self, file: int) -> int:
         return file_key(self._live.catalog.database_oid, file)
@@ -216,7 +240,8 @@ class Follower:
                     self._events[xid].append(UNLOGGED)
         elif oid in self._relations:
             self._creators[oid] = xid
-        elif not old:
+            self.empty.add(oid)
+        elif not old and relation_in(new, self._major).persistence != "t":
             self.copies.add(self._key(file))
             if re.fullmatch(TABLE_NAME, oid_and_name(new)[1], re.DOTALL):
                 self.own_xids.add(xid)
@@ -251,7 +276,11 @@ class Follower:
             self._events[xid].append(Event(UNKNOWN_PARTITION, before=bool(old), after=not old))
         elif old:
             self._events[xid].append(DETACHED)
-        elif self._creators.get(child) != xid:
+            if child not in self._live.relations:
+                self._detached.add(child)
+        elif self._creators.get(child) != xid and (
+            child not in self.empty or self._relations[child].is_parent
+        ):
             self._events[xid].append(ATTACHED)
 
     def _read_database(self, xid: int, _old: bytes, new: bytes) -> None:

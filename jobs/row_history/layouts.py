@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Container
 from dataclasses import dataclass
 from enum import Enum
+from functools import cached_property
 from typing import NamedTuple
 
 from jobs.repair.decoding.catalog import Column, Table
@@ -44,6 +45,20 @@ class Layout:
     shapes: list[Shape]
     fields: dict[str, Field]
     later: set[str]
+    table: Table
+
+    @cached_property
+    def variable_fields(self) -> list[tuple[str, Codec | None]]:
+        """The columns of variable length, which alone can have a text."""
+        found = []
+        for name, (place, codec, _) in self.fields.items():
+            if place != ABSENT and self.shapes[place][0] < 0:
+                found.append((name, codec))
+        return found
+
+    @cached_property
+    def has_missing_values(self) -> bool:
+        return any(field.missing for field in self.fields.values())
 
 
 @dataclass(slots=True)
@@ -91,7 +106,7 @@ def layout_of(
             codec, missing = decoder.codec(column.type), _missing_value(column, decoder)
             fields[name] = Field(place, codec, missing)
     later = {column.name for column in added_columns(live, base) if column.defined_by in uncommitted}
-    return Layout([column.shape for column in columns], fields, later)
+    return Layout([column.shape for column in columns], fields, later, live)
 
 
 def added_columns(live: Table, base: Table) -> list[Column]:

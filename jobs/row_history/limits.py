@@ -7,16 +7,21 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain
 
-from jobs.models.pitr import PitrServer, PointKind
+from django.db.models import QuerySet
+
+from jobs.errors import InvalidValue
+from jobs.models.pitr import PitrServer, PointKind, RecoveryPoint
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.times import format_time
-from jobs.repair.decoding.catalog import Table
+from jobs.pitr.transactions.search import Query
+from jobs.repair.decoding.catalog import Catalog, Table
 from jobs.row_history.matches import MAX_BYTES, MAX_TRANSACTIONS, MAX_VALUE_BYTES
-from jobs.row_history.period import Stretch
+from jobs.row_history.period import Period, Stretch
 from jobs.row_history.query import MAX_LIMIT
 from jobs.row_history.result import Entry, Gap
 from pgbr.util.text import format_limit, format_names
 
+MAX_POINTS = 1000
 MAX_GAPS = 20  # with one reason
 TOO_MANY = f"Only the newest {MAX_TRANSACTIONS:,} transactions are listed. End the period earlier."
 REPLACED_COLUMN = (
@@ -27,6 +32,21 @@ TOO_MANY_ROWS = (
     f"These transactions are all listed, but not all of their rows. `--limit` allows up to {MAX_LIMIT:,} "
     f"rows, within {format_limit(MAX_BYTES)}."
 )
+DROPPED = "The table was dropped, so its rows were not searched."
+NOT_SEARCHED = (
+    "The search does not find values that are not stored as text, such as numbers, dates and UUIDs. Nor does "
+    "it see a long value, of about 2 kB or more, that an update left as it was."
+)
+
+
+class DroppedTable(InvalidValue):
+    def __init__(self, point: RecoveryPoint) -> None:
+        super().__init__(
+            "table",
+            f"{point.object_name} was dropped at {format_time(point.time)}, so it has no history. To bring "
+            f"it back, recover it from before the recovery point {point.public_id}.",
+        )
+        self.point = point
 
 
 def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -> Iterator[Gap]:
@@ -37,13 +57,11 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
         yield Gap(since, until, "Rows that are stored with another access method than heap are not listed.")
     if live.has_compressed_chunks or base.has_compressed_chunks:
         yield Gap(since, until, "Changes to the rows that TimescaleDB has compressed are not listed.")
-    drops = user_points(server).filter(
-        kind=PointKind.DROP_TABLE, database_oid=live.catalog.database_oid, time__gte=since
-    )
+    drops = _drops(server, live.catalog).filter(time__gte=since)
     schema, name = live.name
     replaced = "Another table had this name, and its changes are not listed."
     if drop := drops.filter(schema_name=schema, table_name=name).order_by("time").last():
-        yield Gap(since, min(drop.time, until), replaced)
+        yield Gap(since, min(drop.time, until), replaced, point=drop.public_id)
     elif base.catalog.tables.get(live.name, live.oid) != live.oid:
         yield Gap(since, until, replaced)
     is_parent = live.relations[live.oid].is_parent or len(base.relations) > 1
@@ -52,6 +70,34 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
         yield Gap(
             since, until, "A table that was dropped after this period may have been a partition or a child."
         )
+
+
+def _drops(server: PitrServer, catalog: Catalog) -> QuerySet[RecoveryPoint]:
+    return user_points(server).filter(kind=PointKind.DROP_TABLE, database_oid=catalog.database_oid)
+
+
+def refuse_dropped(server: PitrServer, catalog: Catalog, typed: str) -> None:
+    """Raise `DroppedTable` if the typed name is that of a dropped table."""
+    query = Query(table=typed.strip())
+    for point in _drops(server, catalog)[:MAX_POINTS]:
+        if query.names(point.schema_name, point.table_name):
+            raise DroppedTable(point)
+
+
+def dropped_tables(server: PitrServer, catalog: Catalog, period: Period) -> Iterator[Gap]:
+    """Yield a gap for each table that a search of all tables cannot read, because it is gone."""
+    drops = _drops(server, catalog).filter(time__gte=period.since, oldest_partition_of="")
+    for point in drops[:MAX_POINTS]:
+        if (point.schema_name, point.table_name) not in catalog.tables:
+            end = min(point.time, period.until)
+            yield Gap(period.since, end, DROPPED, tables=(point.object_name,), point=point.public_id)
+
+
+def with_points(server: PitrServer, gaps: list[Gap]) -> list[Gap]:
+    """Give the gap of each truncation or dropped partition its recovery point."""
+    times = [gap.end for gap in gaps if gap.transaction]
+    ids = {point.time: point.public_id for point in user_points(server).filter(time__in=times).reverse()}
+    return [replace(gap, point=ids.get(gap.end)) if gap.transaction else gap for gap in gaps]
 
 
 def table_notes(stretch: Stretch, live: Table, base: Table) -> Iterator[str]:
@@ -88,10 +134,18 @@ def unlisted_rows(entries: list[Entry]) -> Iterator[Gap]:
 def fold_gaps(gaps: list[Gap]) -> list[Gap]:
     """Return gaps newest first, with one for all the older ones of a frequent reason."""
     by_reason: dict[str, list[Gap]] = defaultdict(list)
-    for gap in sorted(set(gaps), key=lambda gap: gap.end, reverse=True):
+    for gap in sorted(gaps, key=lambda gap: (gap.end, gap.start), reverse=True):
         alike = by_reason[gap.reason]
-        if len(alike) < MAX_GAPS:
+        is_same = bool(alike) and (alike[-1].start, alike[-1].end) == (gap.start, gap.end)
+        if len(alike) < MAX_GAPS and not is_same:
             alike.append(gap)
-        else:
-            alike[-1] = replace(alike[-1], start=min(gap.start, alike[-1].start), transaction=None)
+            continue
+        last = alike[-1]
+        alike[-1] = replace(
+            last,
+            start=min(gap.start, last.start),
+            transaction=last.transaction if is_same else None,
+            only_values=last.only_values and gap.only_values,
+            tables=tuple(sorted({*last.tables, *gap.tables})),
+        )
     return sorted(chain(*by_reason.values()), key=lambda gap: gap.end, reverse=True)

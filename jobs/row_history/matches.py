@@ -6,11 +6,14 @@ from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import reduce
+from itertools import chain
 
 from jobs.row_history.layouts import Row, Unread, Value
 from jobs.row_history.matching import RowTest, both, either
 from jobs.row_history.query import HistoryQuery
+from jobs.row_history.text_search import StoredValue, TextTest
 from pgbr.postgres.wal.rows import Pointer, join_chunks, plain_size, pointer_in, same_content, split_chunk
+from pgbr.util.text import format_limit
 
 MAX_TRANSACTIONS = 10_000  # as many as one repair reverts
 MAX_VALUE_BYTES = 2**20
@@ -20,6 +23,10 @@ FLUSH_BYTES = 4 * 2**20
 UNTESTED = (
     "Some changes could not be tested, because a value was stored outside its row (TOAST), or its column was "
     "added or altered later. Try another column."
+)
+UNSEARCHED = (
+    f"Some values were not searched. They are larger than {format_limit(MAX_VALUE_BYTES)}, or their type is "
+    "newer than the base backup or needs a missing library."
 )
 TOO_MANY_DELETED = (
     "A transaction deleted too many rows to tell whether it inserted them again. Search for its deletes with "
@@ -41,6 +48,12 @@ class Change:
     new: Row | None
     chunks: dict[int, Chunks]
     size: int  # the bytes that its rows take in memory
+    match: tuple[str, str] | None = None  # the column with the searched text, and the part around that
+    has_waited: bool = False  # for its chunks
+
+    @property
+    def rows(self) -> list[Row]:
+        return [row for row in (self.old, self.new) if row]
 
     def datum(self, row: Row, name: str) -> bytes | Unread | None:
         value = row.value(name)
@@ -144,7 +157,10 @@ class Collector:
     the time of the first and the last commit with each fault.
     """
 
-    def __init__(self, query: HistoryQuery, key: list[str], where: RowTest, where_new: RowTest) -> None:
+    def __init__(
+        self, query: HistoryQuery, key: list[str], where: RowTest, where_new: RowTest, text: TextTest | None
+    ) -> None:
+        self.text = text
         self.found: deque[tuple[Commit, Matches]] = deque(maxlen=MAX_TRANSACTIONS)
         self.cut_at: datetime | None = None
         self.faults: dict[str, tuple[datetime, datetime]] = {}
@@ -195,16 +211,67 @@ class Collector:
         old_matches = where[: len(olds)]
         new_matches = where[len(olds) :]
         meets_where_new = self._where_new.run(news)
+        answered = []
         for at, change in enumerate(self._changes):
             meets_where = either(old_matches[at], new_matches[at])
             answer = both(meets_where, meets_where_new[at])
             if answer is not False:
+                answered.append((change, answer))
+        self._changes = []
+        if self.text:
+            self._find_text(self.text, [change for change, _ in answered])
+        for change, answer in answered:
+            if change.match or not self.text:
                 self._keep(change, answer)
         for xids, commit in self._endings:
             if not self._open.keys().isdisjoint(xids):
                 self._close(xids, commit)
-        self._changes, self._endings, self._waiting_bytes = [], [], 0
+        self._endings = []
+        self._waiting_bytes = 0
         self._chunks, self._earlier_chunks = {}, self._chunks
+
+    def _find_text(self, text: TextTest, changes: list[Change]) -> None:
+        """Set the `match` of each change that has one. A delete without all its chunks waits for a batch."""
+        ended = set(chain.from_iterable(xids for xids, _ in self._endings))
+        candidates: list[tuple[Change, str, StoredValue]] = []
+        partly_read = []
+        for change in changes:
+            if not self._add_candidates(text, change, candidates):
+                partly_read.append(change)
+        found = text.find(value for _, _, value in candidates)
+        for change, name, value in candidates:
+            if value in found and not change.match:
+                change.match = name, found[value]
+        for change in partly_read:
+            if change.match:
+                continue
+            if change.has_waited or change.xid in ended:
+                self.add_fault(change.xid, UNSEARCHED)
+            else:
+                change.has_waited = True
+                self._changes.append(change)
+
+    def _add_candidates(
+        self, text: TextTest, change: Change, candidates: list[tuple[Change, str, StoredValue]]
+    ) -> bool:
+        """Add the values that may contain the text, and return whether all could be read."""
+        is_read = True
+        for row in change.rows:
+            for name, codec in row.layout.variable_fields:
+                value = row.value(name)
+                if isinstance(value, Pointer):
+                    if change.old and change.new and change.old.value(name) == change.new.value(name):
+                        continue  # The WAL does not have it. The result's notes say so.
+                    self._attach_chunks(change)
+                    value = change.datum(row, name)
+                if value is Unread.VALUE:
+                    is_read = False
+                elif value and text.may_be_in(value):
+                    if codec:
+                        candidates.append((change, name, (codec, value)))
+                    else:
+                        is_read = False
+        return is_read
 
     def _wait(self, size: int) -> None:
         self._waiting_bytes += size
@@ -230,7 +297,7 @@ class Collector:
     def _attach_chunks(self, change: Change) -> int:
         """Give a change its large values, and return about how many bytes it takes when it is printed."""
         size, pointers = CHANGE_BYTES, set[Pointer]()
-        for row in filter(None, (change.old, change.new)):
+        for row in change.rows:
             size += DATUM_BYTES * len(row.datums)
             for datum, (length, _) in zip(row.datums, row.layout.shapes, strict=False):
                 if length < 0 and datum:

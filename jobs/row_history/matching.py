@@ -15,14 +15,17 @@ from jobs.repair.decoding.decoder import Codec, Decoder
 from jobs.repair.rows.column_names import find_in_table
 from jobs.repair.selections.row_filter import INVALID_VALUE
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
-from jobs.repair.selections.typed_values import readings_of, sql_spelling
-from jobs.row_history.layouts import Row, Unread, Value
+from jobs.repair.selections.typed_values import EQUALITIES, readings_of, sql_spelling
+from jobs.row_history.layouts import Row, Value
 from jobs.row_history.query import HistoryQuery
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.postgres.wal.rows import Pointer
 from pgbr.util.text import join_names
 
 MAX_COLUMNS_SHOWN = 30
+MAX_CHARACTER_BYTES = 4
+UNPADDED_TEXTS = ("text", "character varying")
 
 
 def with_column_names(query: HistoryQuery, table: Table) -> HistoryQuery:
@@ -122,8 +125,10 @@ class _ColumnTest:
         for codec, value in set(filter(None, values)):
             if codec and (value is None or isinstance(value, bytes)):
                 asked[codec].append(value)
-            elif value and value is not Unread.VALUE and self._operators <= {IS_NULL, IS_NOT_NULL}:
-                answers[codec, value] = IS_NULL not in self._operators
+            elif isinstance(value, Pointer):
+                answers[codec, value] = self._test_by_size(codec, value.plain_bytes)
+            elif isinstance(value, bytes):
+                answers[codec, value] = self._test_by_size(None, 0)
         for codec, datums in asked.items():
             if statement := self._statement(codec):
                 passing = codec.passing(statement, datums)
@@ -134,6 +139,16 @@ class _ColumnTest:
             if found[place] and row and not row.is_certain(name):
                 found[place] = None
         return found
+
+    def _test_by_size(self, codec: Codec | None, size: int) -> bool | None:
+        """Test an unread value that is not NULL. A much longer text cannot equal a given one."""
+        decidable = {IS_NULL, IS_NOT_NULL}
+        longest = max(len(condition.value) for condition in self._conditions)
+        if codec and codec.type_name in UNPADDED_TEXTS and size > MAX_CHARACTER_BYTES * longest:
+            decidable.update(EQUALITIES)
+        if self._operators <= decidable:
+            return self._operators.isdisjoint({IS_NULL, "="})
+        return None
 
     def _statement(self, codec: Codec) -> str:
         """Return the test for a type of the column, or "" for a former one that the values do not fit."""

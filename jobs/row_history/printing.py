@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.repair.decoding.catalog import Table
 from jobs.repair.decoding.decoder import Codec
+from jobs.row_history.display import excerpt
 from jobs.row_history.layouts import Row
 from jobs.row_history.matches import Change, Commit, Matches
 from jobs.row_history.result import Entry, RowChange, Values
 
+# The first pattern that a column's name matches makes it the one that people know the row by.
+TITLES = ("title|subject|headline", "name", "user_?name|login|email|label|slug", ".*(title|name)")
+
 
 class Printer:
-    def __init__(self, table: Table) -> None:
-        self._names = list(table.columns)
-        self._key = table.key or self._names  # Only its values tell which row of a table without a key it is.
+    def __init__(self) -> None:
         self._texts: dict[Codec, dict[bytes, str]] = {}
 
     def entries(self, found: Sequence[tuple[Commit, Matches]]) -> list[Entry]:
@@ -33,15 +36,15 @@ class Printer:
     def _decode(self, changes: Iterable[Change]) -> None:
         wanted: dict[Codec, set[bytes]] = defaultdict(set)
         for change in changes:
-            for row in filter(None, (change.old, change.new)):
-                for name in {*self._key, *self._changed_columns(change)}:
+            for row in change.rows:
+                for name in {*_key_of(row), *_titles_of(row), *self._changed_columns(change)}:
                     codec, datum = row.layout.fields[name].codec, change.datum(row, name)
                     if codec and isinstance(datum, bytes):
                         wanted[codec].add(datum)
         self._texts = {codec: codec.texts(list(datums)) for codec, datums in wanted.items()}
 
     def _changed_columns(self, change: Change) -> list[str]:
-        existing = self._names
+        existing = list(change.rows[0].layout.fields)
         if change.new:  # It has every column that existed when it was written.
             existing = list(filter(change.new.has, existing))
         elif change.old:
@@ -52,8 +55,22 @@ class Printer:
         names = self._changed_columns(change)
         old, new = self._values(change, change.old, names), self._values(change, change.new, names)
         read = set(names).intersection(*(side for side in (old, new) if side is not None))
-        key = self._values(change, change.old or change.new, self._key) or {}
-        return RowChange(change.kind, key, old, new, [name for name in names if name not in read])
+        unread = [name for name in names if name not in read]
+        row = change.rows[0]
+        key = self._values(change, row, _key_of(row)) or {}
+        table = ".".join(row.layout.table.name)
+        return RowChange(change.kind, key, old, new, unread, table, self._labels(change, row))
+
+    def _labels(self, change: Change, row: Row) -> dict[str, str]:
+        labels = {}
+        for name, title in (self._values(change, row, _titles_of(row)) or {}).items():
+            if title:
+                labels[name] = excerpt(title).with_marks
+                break
+        if change.match:
+            name, part = change.match
+            labels[name] = part
+        return labels
 
     def _values(self, change: Change, row: Row | None, names: list[str]) -> Values | None:
         if row is None:
@@ -66,3 +83,20 @@ class Printer:
             elif codec and isinstance(datum, bytes) and datum in self._texts[codec]:
                 values[name] = self._texts[codec][datum]
         return values
+
+
+def _key_of(row: Row) -> list[str]:
+    """Only its values tell which row of a table without a key it is."""
+    return row.layout.table.key or list(row.layout.fields)
+
+
+def _titles_of(row: Row) -> list[str]:
+    return _titles_among(tuple(name for name, codec in row.layout.variable_fields if codec and codec.is_text))
+
+
+@lru_cache
+def _titles_among(names: tuple[str, ...]) -> list[str]:
+    titles = []
+    for pattern in TITLES:
+        titles += [name for name in names if re.fullmatch(pattern, name, re.IGNORECASE)]
+    return titles

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from jobs.repair.selections.selection import Condition
 
 DEFAULT_LIMIT, MAX_LIMIT = 1000, 10_000  # changes whose values are listed
+MAX_SEARCH_CHARS = 200
+ALL_TABLES = "all tables"  # in place of a table's name
 
 
 @dataclass(frozen=True)
 class HistoryQuery:
-    """The changes to one table, which is named as in a repair.
+    """The changes to one table, which is named as in a repair. With `search`, "" means all tables.
 
     The row before or after a change must meet `where`, and the row after it `where_new`. With `columns`, an
     update must have changed one of them. `only` has kinds of change. Without it, `columns` selects only
     updates. `since` defaults to a day before `until`, and that to the end of the stored WAL.
+
+    `search` is a text that the old or the new row must contain. It finds inserts only if `only` has them.
     """
 
     table: str
@@ -27,17 +31,23 @@ class HistoryQuery:
     since: datetime | None = None
     until: datetime | None = None
     limit: int = DEFAULT_LIMIT
+    search: str = field(default="", repr=False)
 
     @property
     def kinds(self) -> tuple[str, ...]:
         if self.only:
             return self.only
-        return ("updated",) if self.columns else ("deleted", "updated", "inserted")
+        if self.columns:
+            return ("updated",)
+        return ("deleted", "updated") if self.search else ("deleted", "updated", "inserted")
 
     @property
     def joins_replacements(self) -> bool:
         """Whether a delete and an insert of one key count as an update, because no delete can be listed."""
         return "updated" in self.kinds and ("deleted" not in self.kinds or bool(self.where_new))
+
+    def can_match(self, kind: str) -> bool:
+        return kind in self.kinds and not (kind == "deleted" and self.where_new)
 
     @property
     def named_columns(self) -> set[str]:

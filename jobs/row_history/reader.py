@@ -22,7 +22,15 @@ from jobs.pitr.recovery.route_records import find_start, read_route
 from jobs.pitr.recovery.server_requirements import missing_features
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
-from jobs.repair.decoding.catalog import Table, find_table, read_catalog, read_table
+from jobs.repair.decoding.catalog import (
+    Catalog,
+    NoSuchTable,
+    Table,
+    find_table,
+    read_catalog,
+    read_table,
+    tables_with_text,
+)
 from jobs.repair.decoding.decoder import Decoder
 from jobs.repair.decoding.server import connect_with_libraries, recovered_catalogs
 from jobs.repair.rows.errors import without_values
@@ -34,25 +42,36 @@ from jobs.row_history.matches import MAX_TRANSACTIONS, Collector
 from jobs.row_history.matching import RowTest, Spelling, with_column_names
 from jobs.row_history.period import Period, Stretch, plan_period
 from jobs.row_history.printing import Printer
-from jobs.row_history.query import HistoryQuery
+from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Gap, History
 from jobs.row_history.scan import Scan
+from jobs.row_history.text_search import TextTest
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.wal.heap import HeapReader
-from pgbr.util.text import format_bytes
+from pgbr.util.text import format_bytes, format_names
 
 APPLICATION_NAME = "pgbr history"
+
+
+@dataclass(frozen=True)
+class _Live:
+    """The live definitions of the tables to read. `query` has their columns' own names."""
+
+    catalog: Catalog
+    tables: list[Table]
+    query: HistoryQuery
+    remarks: Remarks
 
 
 def check_history(
     server: PitrServer, conninfo: Conninfo, query: HistoryQuery, keys: Sequence[str], folder: Path
 ) -> list[str]:
     """Return notices about a history's cost and conditions, or raise `ServiceError` or `PgToolsError`."""
-    table, remarks = _check_live(server, conninfo, query, folder)
+    live = _read_live(server, conninfo, query, folder, all_tables=False)
     period = _stored_period(server, query)
     stored = plain = 0
     for stretch in period.stretches:
@@ -63,9 +82,9 @@ def check_history(
         f"The history downloads about {format_bytes(stored)} for the period's {format_bytes(plain)} of WAL. "
         "It also needs some earlier WAL, and the catalogs of a base backup."
     ]
-    if table.catalog.settings["wal_compression"] in ("on", "pglz"):
+    if live.catalog.settings["wal_compression"] in ("on", "pglz"):
         notices.append(_pglz_notice(server))
-    return [*notices, *dict.fromkeys(remarks.warnings)]
+    return [*notices, *dict.fromkeys(live.remarks.warnings)]
 
 
 def _pglz_notice(server: PitrServer) -> str:
@@ -93,20 +112,28 @@ def read_history(
         with as_job_failure(control, conninfo.secrets):
             # The period comes first, so that the catalog is at least as new as its WAL.
             period = _stored_period(server, query)
-            live, remarks = _check_live(server, conninfo, query, folder)
-            query = with_column_names(query, live)
+            live = _read_live(server, conninfo, query, folder, all_tables=True)
     except ServiceError as error:
         raise JobFailed(str(error)) from error
-    history = History(".".join(live.name), period.since, period.until, [], period.gaps, period.notes)
-    reader = _Reader(server, live, query, keys, folder, control, progress, history)
+    name = ".".join(live.tables[0].name) if query.table else ALL_TABLES
+    history = History(name, period.since, period.until, [], period.gaps, period.notes)
+    reader = _Reader(server, live, keys, folder, control, progress, history)
     with replay.as_recovery_failure(control, progress):
-        for stretch in period.stretches:
+        for stretch in period.stretches if live.tables else ():
             reader.read(stretch)
-    history.notes.extend(reader.spelling.check() + remarks.notes)
+    history.notes.extend(reader.spelling.check() + live.remarks.notes)
+    if query.search:
+        history.notes.append(limits.NOT_SEARCHED)
+    if not query.table:
+        dropped = control.retry_on_outage(lambda: list(limits.dropped_tables(server, live.catalog, period)))
+        history.gaps.extend(dropped)
     if older := history.entries[MAX_TRANSACTIONS:]:
         history.gaps.append(Gap(period.since, older[0].time, limits.TOO_MANY))
         del history.entries[MAX_TRANSACTIONS:]
     gaps = limits.fold_gaps([*history.gaps, *limits.unlisted_rows(history.entries)])
+    gaps = control.retry_on_outage(partial(limits.with_points, server, gaps))
+    if query.table:
+        gaps = [replace(gap, tables=()) for gap in gaps]
     notes = dict.fromkeys([*history.notes, *limits.value_notes(history.entries)])
     return replace(history, gaps=gaps, notes=list(notes))
 
@@ -117,10 +144,10 @@ def _stored_period(server: PitrServer, query: HistoryQuery) -> Period:
     return plan_period(server, query, is_caught_up=is_stored)
 
 
-def _check_live(
-    server: PitrServer, conninfo: Conninfo, query: HistoryQuery, folder: Path
-) -> tuple[Table, Remarks]:
-    name = query.table
+def _read_live(
+    server: PitrServer, conninfo: Conninfo, query: HistoryQuery, folder: Path, *, all_tables: bool
+) -> _Live:
+    """Without `all_tables`, only a table that the query names is read, which is quick."""
     with conninfo.connect(folder, APPLICATION_NAME) as session:
         if read_facts(session).system_identifier != server.system_identifier:
             raise ServiceError(
@@ -131,12 +158,38 @@ def _check_live(
         with read_only_transaction(session):
             session.execute("SET LOCAL lc_monetary = 'C'")
             catalog = read_catalog(session)
-            table = read_table(session, catalog, find_table(catalog, name))
-            query = with_column_names(query, table)
-            remarks = check_conditions(session, {table.oid: table.name}, query.where, query.where_new)
+            if query.table:
+                return _read_named_table(server, session, catalog, query)
+            live = _Live(catalog, [], query, Remarks())
+            if all_tables:
+                _add_all_tables(session, live)
+            return live
+
+
+def _read_named_table(server: PitrServer, session: Session, catalog: Catalog, query: HistoryQuery) -> _Live:
+    name = query.table
+    try:
+        table = read_table(session, catalog, find_table(catalog, name))
+    except NoSuchTable:
+        limits.refuse_dropped(server, catalog, name)
+        raise
+    query = with_column_names(query, table)
+    remarks = check_conditions(session, {table.oid: table.name}, query.where, query.where_new)
     if not table.relations[table.oid].is_logged:
         raise InvalidValue("table", f"{name!r} is unlogged, so the WAL has none of its rows. Use a backup.")
-    return table, remarks
+    return _Live(catalog, [table], query, remarks)
+
+
+def _add_all_tables(session: Session, live: _Live) -> None:
+    unlogged = []
+    for oid in tables_with_text(session, live.catalog):
+        table = read_table(session, live.catalog, oid)
+        if table.relations[oid].is_logged:
+            live.tables.append(table)
+        else:
+            unlogged.append(".".join(table.name))
+    if unlogged:
+        live.remarks.notes.append(f"Unlogged tables were not searched: {format_names(unlogged)}.")
 
 
 @dataclass(frozen=True)
@@ -144,8 +197,7 @@ class _Reader:
     """Adds each stretch to `history`."""
 
     server: PitrServer
-    live: Table
-    query: HistoryQuery
+    live: _Live
     keys: Sequence[str] = field(repr=False)
     folder: Path
     control: JobControl
@@ -163,21 +215,29 @@ class _Reader:
             self._session(recovered) as session,
         ):
             decoder = Decoder(session, self.live.catalog)
-            base = read_table(session, read_catalog(session), self.live.oid)
+            catalog = read_catalog(session)
+            tables = [(live, read_table(session, catalog, live.oid)) for live in self.live.tables]
             name = recovered.databases.get(database_oid)
             is_private = name is None or is_temporary_name(name)
-            self._scan(stretch, replace(route, plan=stretch.plan), base, decoder, is_private=is_private)
-        self.history.notes.extend([*limits.table_notes(stretch, self.live, base), *route.warnings])
-        gaps = self.control.retry_on_outage(
-            lambda: list(limits.table_gaps(self.server, stretch, self.live, base))
-        )
-        self.history.gaps.extend(gaps)
+            followers = self._followers(tables, decoder, is_private=is_private)
+            self._scan(stretch, replace(route, plan=stretch.plan), followers, decoder)
+        for live, base in tables:
+            self.control.retry_on_outage(partial(self._add_limits, stretch, live, base))
+        self.history.notes.extend(route.warnings)
+
+    def _add_limits(self, stretch: Stretch, live: Table, base: Table) -> None:
+        if self.live.query.table:
+            self.history.notes.extend(limits.table_notes(stretch, live, base))
+        for gap in limits.table_gaps(self.server, stretch, live, base):
+            self.history.gaps.append(replace(gap, tables=(".".join(live.name),)))
 
     def _session(self, recovered: Recovered) -> Session:
         """Connect to the table's database, on a server with the libraries of its types if there is one."""
         name = recovered.databases.get(self.live.catalog.database_oid) or self._create_database(recovered)
-        types = [column.type.oid for column in self.live.columns.values()]
-        return connect_with_libraries(recovered, name, types, self.folder)
+        types: set[int] = set()
+        for table in self.live.tables:
+            types.update(column.type.oid for column in table.columns.values())
+        return connect_with_libraries(recovered, name, list(types), self.folder)
 
     def _create_database(self, recovered: Recovered) -> str:
         """Create a stand-in for a database that is newer than the base backup, and return its name."""
@@ -191,37 +251,47 @@ class _Reader:
             session.execute(sql.SQL(statement).format(sql.Identifier(name), encoding))
         return name
 
-    def _scan(
-        self, stretch: Stretch, route: Route, base: Table, decoder: Decoder, *, is_private: bool
-    ) -> None:
-        live, history, major = self.live, self.history, self.server.major or 0
-        names = self.control.retry_on_outage(partial(DatabaseNames, self.server, live.catalog.database_oid))
-        follower = Follower(
-            live, base, names.known, decoder, major, is_private=is_private, searched=self.query.named_columns
-        )
-        where = RowTest(self.query.where, live, decoder, "--where", self.spelling)
-        where_new = RowTest(self.query.where_new, live, decoder, "--where-new", self.spelling)
-        listed = sum(len(entry.changes) for entry in history.entries)
-        collector = Collector(
-            replace(self.query, limit=self.query.limit - listed), live.key, where, where_new
-        )
+    def _followers(
+        self, tables: list[tuple[Table, Table]], decoder: Decoder, *, is_private: bool
+    ) -> list[Follower]:
+        database_oid = self.live.catalog.database_oid
+        known = self.control.retry_on_outage(partial(DatabaseNames, self.server, database_oid)).known
+        shared_files: dict[int, Follower] = {}
+        follow = partial(Follower, is_private=is_private, query=self.live.query, files=shared_files)
+        return [follow(live, base, known, decoder, self.server.major or 0) for live, base in tables]
+
+    def _collector(self, decoder: Decoder) -> Collector:
+        query = self.live.query
+        table = self.live.tables[0]  # A query with conditions has only one.
+        where = RowTest(query.where, table, decoder, "--where", self.spelling)
+        where_new = RowTest(query.where_new, table, decoder, "--where-new", self.spelling)
+        text = TextTest(query.search, self.live.catalog.settings["server_encoding"]) if query.search else None
+        listed = sum(len(entry.changes) for entry in self.history.entries)
+        key = table.key if query.table else []
+        return Collector(replace(query, limit=query.limit - listed), key, where, where_new, text)
+
+    def _scan(self, stretch: Stretch, route: Route, followers: list[Follower], decoder: Decoder) -> None:
+        history = self.history
+        major = self.server.major or 0
+        collector = self._collector(decoder)
         # Only the WAL since the base backup proves that a newer database was not still being scrubbed.
-        first_lsn = stretch.plan.base.end_lsn if is_private else stretch.first_lsn
+        first_lsn = stretch.plan.base.end_lsn if followers[0].is_private else stretch.first_lsn
         self.progress.begin("reading WAL")
         start = find_start(route, first_lsn, self.folder, self.control)
-        follower.start_at(start)
+        for follower in followers:
+            follower.start_at(start)
         self.progress.total = max(stretch.end_lsn - start, 0)
         with (
             HeapReader(self.folder, major) as heap,
             closing(read_route(route, start, stretch.end_lsn, self.folder, self.control)) as batches,
         ):
-            scan = Scan(stretch, follower, heap, collector, major)
+            scan = Scan(stretch, followers, heap, collector, major)
             for batch in batches:
                 scan.read(batch)
                 self.progress.advance(batch.records[-1][0] - start)
         history.gaps.extend(scan.finish())
-        if follower.replaced_columns() & self.query.named_columns:
+        if followers[0].replaced_columns() & self.live.query.named_columns:
             history.gaps.append(Gap(stretch.since, stretch.until, limits.REPLACED_COLUMN))
         if collector.cut_at:
             history.gaps.append(Gap(stretch.since, collector.cut_at, limits.TOO_MANY))
-        history.entries.extend(Printer(live).entries(collector.found))
+        history.entries.extend(Printer().entries(collector.found))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from pgbr.util.text import format_names
+
 Values = dict[str, str | None]  # PostgreSQL's text of each column, or None for NULL
 
 
@@ -14,6 +16,7 @@ class RowChange:
 
     `old` and `new` have the changed columns: all of a deleted or inserted row, whose other side is None.
     `unread` are the columns that lack a value on a side, because it is too large or cannot be decoded.
+    `labels` help to recognize the row: its name or title, and the part of a value with the searched text.
     """
 
     kind: str
@@ -21,6 +24,8 @@ class RowChange:
     old: Values | None = field(repr=False)
     new: Values | None = field(repr=False)
     unread: list[str] = field(default_factory=list)
+    table: str = ""
+    labels: dict[str, str] = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True)
@@ -28,7 +33,7 @@ class Entry:
     """A transaction's matching changes, in the order in which it made them.
 
     `counts` has all of them by kind, even if the limit leaves some out of `changes`. `by_pgbr` says that it
-    was a repair or a table restore.
+    was a repair or a table restore. `reverted_by` is the ID of a job that has taken it back.
     """
 
     transaction: str
@@ -36,6 +41,7 @@ class Entry:
     counts: dict[str, int]
     changes: list[RowChange]
     by_pgbr: bool = False
+    reverted_by: str | None = None
 
 
 @dataclass(frozen=True)
@@ -44,6 +50,8 @@ class Gap:
 
     `transaction` is set if that one changed the table in a way that has no single rows, such as TRUNCATE.
     `only_values` says that all transactions are listed and counted, and only some of their rows are not.
+    `tables` are those concerned, if several were searched and they are known. `point` is the ID of the
+    recovery point that has the missing rows.
     """
 
     start: datetime
@@ -51,13 +59,18 @@ class Gap:
     reason: str
     transaction: str | None = None
     only_values: bool = False
+    tables: tuple[str, ...] = ()
+    point: str | None = None
+
+    def __str__(self) -> str:
+        return f"{format_names(self.tables)}: {self.reason}" if self.tables else self.reason
 
 
 @dataclass(frozen=True)
 class History:
     """The transactions that committed from `since` to `until`, newest first.
 
-    `table` is qualified. `notes` name the limits that apply without making the list incomplete.
+    `table` is qualified, or is "all tables". `notes` name the limits that do not make the list incomplete.
     """
 
     table: str

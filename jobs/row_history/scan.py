@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from dataclasses import replace
 
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.row_history.following import Event, Follower
-from jobs.row_history.layouts import Row
+from jobs.row_history.layouts import Layout, Row
 from jobs.row_history.matches import Collector, Commit
 from jobs.row_history.period import Stretch
 from jobs.row_history.result import Gap
@@ -15,7 +15,7 @@ from pgbr.invocation import command
 from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal.heap import Change, HeapReader
 from pgbr.postgres.wal.row_counts import precedes
-from pgbr.postgres.wal.rows import WrongLayout, split_row
+from pgbr.postgres.wal.rows import FLAGS_AT, HAS_VARIABLE_LENGTHS, WrongLayout, split_row
 from pgbr.postgres.wal.walker import Batch, parsing
 
 CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING, records.PROMOTION}
@@ -39,25 +39,30 @@ UNPROVEN = "The table was rewritten later. It may have been unlogged, or in a fi
 
 
 class Scan:
-    """Passes the table's changes to the collector, and finds the periods in which that misses some."""
+    """Passes the tables' changes to the collector, and finds the periods in which that misses some."""
 
     def __init__(
-        self, stretch: Stretch, follower: Follower, heap: HeapReader, collector: Collector, major: int
+        self, stretch: Stretch, followers: list[Follower], heap: HeapReader, collector: Collector, major: int
     ) -> None:
-        self._stretch, self._follower, self._heap, self._collector = stretch, follower, heap, collector
+        self._stretch = stretch
+        self._followers = followers
+        self._heap = heap
+        self._collector = collector
+        self._files = followers[0].files
+        self._definers: set[int] = set()  # the open transactions that have written to a catalog
         self._major = major
         self._gaps: list[Gap] = []
         self._writers: set[int] = set()  # the open transactions that the collector knows
-        self._moving: dict[int, tuple[int, Row]] = {}
+        self._moving: dict[tuple[int, Follower], tuple[int, Row]] = {}
         self._whole_from: int | None = None  # Transactions from this ID on began within the scan.
         self._has_older = True  # Others may still be running.
-        self._first_files = set(follower.files)  # The pages of others may have passed unnoticed.
+        self._first_files = set(self._files)  # The pages of others may have passed unnoticed.
         # A promoted standby logs images only for pages that are older than its last restartpoint, which can
         # precede the checkpoints that were read. Its own first checkpoint ends that.
         self._is_newly_promoted = False
 
     def read(self, batch: Batch) -> None:
-        data, files, writers = batch.data, self._follower.files, self._writers
+        data, files, writers = batch.data, self._files, self._writers
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
                 if kind not in CONTROL_KINDS:
@@ -76,17 +81,20 @@ class Scan:
         if NO_IMAGES in self._collector.faults:
             raise JobFailed(f"{NO_IMAGES} `{command('pitr transactions')}` still lists the transactions.")
         for reason, (first, last) in self._collector.faults.items():
-            self._add_gap(first, last, reason)
-        if self._follower.is_private:
-            self._add_gap(self._stretch.since, self._stretch.until, PRIVATE)
-        elif self._follower.unproven:
-            self._add_gap(self._stretch.since, self._stretch.until, UNPROVEN)
-        if self._follower.may_lack_partition():
-            self._add_gap(self._stretch.since, self._stretch.until, DETACHED_LATER)
+            self._gaps.append(Gap(first, last, reason))
+        period = self._stretch.since, self._stretch.until
+        for follower in self._followers:
+            if follower.is_private:
+                self._add_gap(Gap(*period, PRIVATE), follower)
+            elif follower.unproven:
+                self._add_gap(Gap(*period, UNPROVEN), follower)
+            if follower.may_lack_partition():
+                self._add_gap(Gap(*period, DETACHED_LATER), follower)
         return self._gaps
 
     def _add(self, lsn: int, xid: int, file: int, change: Change) -> None:
-        (old, new, moves), follower = change, self._follower
+        old, new, moves = change
+        follower = self._files[file]
         if self._is_newly_promoted and (old is None or new is None):
             self._writers.add(xid)
             self._collector.add_fault(xid, AFTER_FAILOVER)
@@ -99,12 +107,14 @@ class Scan:
         if follower.is_private or file in follower.copies:
             return
         self._writers.add(xid)
-        if follower.unproven:
+        if follower.unproven or follower.empty:
             follower.saw_write(file)
         if not follower.is_attached(file, xid):
             self._collector.add_fault(xid, NOT_ATTACHED)
         if old is None or new is None:
             self._collector.add_fault(xid, NO_IMAGES if file in self._first_files else UNREADABLE)
+            return
+        if self._collector.text and not (moves or self._moving or _may_have_text(old, new, layout)):
             return
         try:
             before = Row(layout, split_row(old, layout.shapes)) if old else None
@@ -113,23 +123,26 @@ class Scan:
             self._collector.add_fault(xid, UNREADABLE)
             return
         # A move to another partition is a delete and then an insert, unless a trigger skips the insert.
-        if xid in self._moving and before:
-            self._end_move(xid)
-        elif xid in self._moving:
-            _, before = self._moving.pop(xid)
+        move = xid, follower
+        if move in self._moving and before:
+            self._end_move(*move)
+        elif move in self._moving:
+            _, before = self._moving.pop(move)
         if moves and before and not follower.is_partition:  # Otherwise it may leave the table.
-            self._moving[xid] = lsn, before
+            self._moving[move] = lsn, before
         else:
             self._collector.add(lsn, xid, before, after, len(old) + len(new))
 
     def _add_other(self, xid: int, file: int, old: bytes, new: bytes) -> None:
-        if file in self._follower.catalogs:
-            self._follower.read_catalog_row(file, xid, old, new)
+        if file in self._files[file].catalogs:
+            self._definers.add(xid)
+            for follower in self._followers:
+                follower.read_catalog_row(file, xid, old, new)
         else:
             self._collector.add_chunk(old or new)
 
-    def _end_move(self, xid: int) -> None:
-        lsn, row = self._moving.pop(xid)
+    def _end_move(self, xid: int, follower: Follower) -> None:
+        lsn, row = self._moving.pop((xid, follower))
         self._collector.add(lsn, xid, row, None, 0)
 
     def _read_state(self, kind: int, record: bytes) -> None:
@@ -139,7 +152,8 @@ class Scan:
             running = records.read_running(record, self._major)
             self._whole_from = self._whole_from or running.next_xid
             self._has_older = self._began_earlier(running.oldest_xid)
-            self._follower.advance(running.oldest_xid)
+            for follower in self._followers:
+                follower.advance(running.oldest_xid)
         else:
             checkpoint = records.read_checkpoint(record, self._major)
             self._is_newly_promoted = False
@@ -154,32 +168,45 @@ class Scan:
         xids, stretch, commit = ending.xids, self._stretch, None
         self._writers.difference_update(xids)
         if self._moving:
-            for xid in self._moving.keys() & xids:
-                self._end_move(xid)
+            for xid, follower in list(self._moving):
+                if xid in xids:
+                    self._end_move(xid, follower)
         if kind in records.COMMITS:
             transaction = stretch.timeline_at(lsn), lsn, xids[0]
-            if kind & records.HAS_DETAILS:  # as every change of a definition has
-                self._follow(ending, TransactionId(*transaction))
+            if ending.invalidated or ending.removed_files or not self._definers.isdisjoint(xids):
+                for follower in self._followers:
+                    self._follow(follower, ending, TransactionId(*transaction))
             if stretch.since <= ending.time <= stretch.until:
-                commit = Commit(transaction, ending.time, not self._follower.own_xids.isdisjoint(xids))
+                commit = Commit(transaction, ending.time, not self._followers[0].own_xids.isdisjoint(xids))
                 if self._began_earlier(xids[0]):
                     self._collector.add_fault(xids[0], BEGAN_EARLIER)
+        self._definers.difference_update(xids)
         self._collector.end(xids, commit)
 
-    def _follow(self, ending: records.Ending, transaction: TransactionId) -> None:
-        was_private, time = self._follower.is_private, ending.time
-        events = self._follower.commit(ending)
+    def _follow(self, follower: Follower, ending: records.Ending, transaction: TransactionId) -> None:
+        was_private = follower.is_private
+        events = follower.commit(ending)
         if was_private:
-            events = [] if self._follower.is_private else [Event(PRIVATE, before=True)]
-        for reason, before, after in dict.fromkeys(events):
-            if before:
-                self._add_gap(self._stretch.since, time, reason)
-            elif after:
-                self._add_gap(time, self._stretch.until, reason)
+            events = [] if follower.is_private else [Event(PRIVATE, before=True)]
+        for event in dict.fromkeys(events):
+            if event.before:
+                gap = Gap(self._stretch.since, ending.time, event.reason)
+            elif event.after:
+                gap = Gap(ending.time, self._stretch.until, event.reason)
             else:
-                self._add_gap(time, time, reason, str(transaction))
+                gap = Gap(ending.time, ending.time, event.reason, str(transaction), event.only_values)
+            self._add_gap(gap, follower)
 
-    def _add_gap(self, start: datetime, end: datetime, reason: str, transaction: str | None = None) -> None:
-        start, end = max(start, self._stretch.since), min(end, self._stretch.until)
+    def _add_gap(self, gap: Gap, follower: Follower) -> None:
+        start = max(gap.start, self._stretch.since)
+        end = min(gap.end, self._stretch.until)
         if start <= end:
-            self._gaps.append(Gap(start, end, reason, transaction))
+            self._gaps.append(replace(gap, start=start, end=end, tables=(follower.name,)))
+
+
+def _may_have_text(old: bytes, new: bytes, layout: Layout) -> bool:
+    """Return False for rows that have only numbers, times and NULLs, without splitting them."""
+    for row in (old, new):
+        if row and row[FLAGS_AT] & HAS_VARIABLE_LENGTHS:
+            return True
+    return layout.has_missing_values

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -18,6 +18,7 @@ from jobs.models.history import Status
 from jobs.pitr.recovery.record import recorded_target
 from jobs.pitr.servers import require_superuser
 from jobs.repair import stored
+from jobs.repair.rows.repeats import reverted_transactions
 from jobs.repair.selections.selection import parse_where
 from jobs.restore.enqueue import require_visible
 from jobs.row_history.query import HistoryQuery
@@ -39,8 +40,9 @@ class StoredHistory:
 
     @property
     def revertible(self) -> list[str]:
-        """The IDs of the listed transactions, oldest first. Those of pgbr have their job's Undo instead."""
-        return [entry.transaction for entry in reversed(self.history.entries) if not entry.by_pgbr]
+        """The IDs of the listed transactions, oldest first, without those of pgbr and reverted ones."""
+        entries = reversed(self.history.entries)
+        return [entry.transaction for entry in entries if not (entry.by_pgbr or entry.reverted_by)]
 
     def as_dict(self) -> dict[str, Any]:
         return _as_dict(self.history) | {"expires_at": iso_time(self.expires_at)}
@@ -86,7 +88,11 @@ def view_history(row: RestoreJob, *, by: User) -> StoredHistory:
     expires_at, result = stored.available_until(row, RESULT), stored.load_document(row.id, RESULT)
     if expires_at is None or result is None:
         raise _expired(row)
-    return StoredHistory(*recorded_source(row), query, _from_dict(result), expires_at)
+    server, database = recorded_source(row)
+    history = _from_dict(result)
+    reverted = reverted_transactions(server)
+    entries = [replace(entry, reverted_by=reverted.get(entry.transaction)) for entry in history.entries]
+    return StoredHistory(server, database, query, replace(history, entries=entries), expires_at)
 
 
 def put_query(job_id: UUID, query: HistoryQuery) -> None:
@@ -96,7 +102,10 @@ def put_query(job_id: UUID, query: HistoryQuery) -> None:
         "since": iso_time(query.since),
         "until": iso_time(query.until),
     }
-    stored.put_document(job_id, QUERY, vars(query) | texts)
+    values = vars(query) | texts
+    if not query.search:  # A worker of 1.3.0 does not know this key.
+        del values["search"]
+    stored.put_document(job_id, QUERY, values)
 
 
 def load_query(row: RestoreJob) -> HistoryQuery:
@@ -141,9 +150,11 @@ def _as_dict(history: History) -> dict[str, Any]:
 def _from_dict(values: dict[str, Any]) -> History:
     entries = []
     for entry in values["entries"]:
-        changes = [RowChange(**change) for change in entry["changes"]]
+        changes = [RowChange(**{"table": values["table"]} | change) for change in entry["changes"]]
         entries.append(Entry(**_with_times(entry | {"changes": changes}, "time")))
-    gaps = [Gap(**_with_times(gap, "start", "end")) for gap in values["gaps"]]
+    gaps = []
+    for gap in values["gaps"]:
+        gaps.append(Gap(**_with_times(gap, "start", "end") | {"tables": tuple(gap.get("tables", ()))}))
     values = _with_times(values, "since", "until")
     return History(values["table"], values["since"], values["until"], entries, gaps, values["notes"])
 

@@ -11,7 +11,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from dashboard.management.arguments import read_keys, read_moment
 from dashboard.management.base import Refused
-from dashboard.management.history_text import format_coverage
+from dashboard.management.history_text import format_coverage, recovery_command
 from dashboard.management.repair_rows import RowsCommand
 from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
@@ -21,6 +21,7 @@ from jobs.models.history import Status
 from jobs.repair.rows.report import KINDS
 from jobs.requests.row_history import history_server, read_query
 from jobs.row_history.enqueue import HistoryOrder, check_order, enqueue_history
+from jobs.row_history.limits import DroppedTable
 from jobs.row_history.query import DEFAULT_LIMIT
 from jobs.row_history.stored import find_history, view_history
 from pgbr.crypto.age import parse_private_keys
@@ -28,14 +29,21 @@ from pgbr.crypto.age import parse_private_keys
 
 class Command(RowsCommand):
     help = (
-        "List the committed changes to a table's rows, newest first, with their old and new values. Pass a "
-        "transaction's ID to `repair --transaction`."
+        "List the committed changes to the rows of a table or with a text, newest first, with their old and "
+        "new values. Pass a transaction's ID to `repair --transaction`."
     )
     refuses_repeated_options = True
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", metavar="NAME", help="a database with point-in-time recovery")
-        parser.add_argument("--table", required=True, metavar="[SCHEMA.]TABLE", help="the table of the rows")
+        parser.add_argument(
+            "--search",
+            metavar="TEXT",
+            help="find changed and deleted rows with this text, in any letter case",
+        )
+        parser.add_argument(
+            "--table", metavar="[SCHEMA.]TABLE", help="the table of the rows (default with --search: all)"
+        )
         for flag, metavar, text in (
             ("--where", "COLUMN=VALUE", "only rows with this value before or after a change; also < and >"),
             ("--where-new", "COLUMN=VALUE", "only rows with this value after a change"),
@@ -71,7 +79,11 @@ class Command(RowsCommand):
             raise Refused("--ids cannot be combined with --json.")
         user = self.acting_user(options)
         order = self._build(user, options)
-        notices = check_order(order, by=user)
+        try:
+            notices = check_order(order, by=user)
+        except DroppedTable as error:
+            recovery = recovery_command(order.database, error.point.public_id, [error.point.object_name])
+            raise Refused(f"{printable(str(error))} Run `{recovery}`.") from None
         for notice in notices:
             self.print_notice(printable(notice))
         job_id = enqueue_history(order, notices, by=user)
@@ -88,7 +100,8 @@ class Command(RowsCommand):
             if options[name] is not None:
                 period[name] = read_moment(server, options[name], self.print_notice).at
         query = read_query(
-            options["table"],
+            options["table"] or "",
+            search=options["search"] or "",
             where=options["where"] or (),
             where_new=options["where_new"] or (),
             columns=options["column"] or (),
@@ -106,7 +119,7 @@ class Command(RowsCommand):
         if view.status != Status.COMPLETED:
             raise CommandError(self.format_result(view))
         result = view_history(find_history(user, job_id), by=user)
-        for line in format_coverage(result.history):
+        for line in format_coverage(result):
             self.print_notice(line)
         if not all(gap.only_values for gap in result.history.gaps):
             raise CommandError(

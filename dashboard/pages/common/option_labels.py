@@ -68,6 +68,7 @@ REPAIR_LABELS = {
     **{choice.flag: choice.label for choice in CHOICES.values()},
 }
 HISTORY_LABELS = REPAIR_LABELS | {
+    "search": "Search for",
     "table": "Table",
     "column": "Changed columns",
     "since": "From",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -19,11 +20,13 @@ from dashboard.pages.pitr.views import form_page
 from dashboard.pages.restore_guide.links import form_url
 from dashboard.pages.row_history.forms import HistoryForm
 from jobs.access.roles import Role, has_role, visible_to
+from jobs.errors import ServiceError
 from jobs.models import Database
 from jobs.pitr.servers import name_on_server
 from jobs.requests.guide.advice import advise
 from jobs.requests.guide.proposal import Situation
 from jobs.requests.guide.replacement import add_replacement
+from jobs.requests.row_history import history_server
 
 HINTS = {
     Situation.ROWS: "A wrong DELETE or UPDATE, or a dropped column. Later writes are kept.",
@@ -54,10 +57,7 @@ def guide_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
     by = current_user(request)
     database = get_object_or_404(visible_to(by, Database.objects.select_related("user")), pk=database_id)
     if request.GET.get("what") not in Situation.values:
-        title = f"Restore {database.name}"
-        return render_site_page(
-            request, "restore_guide/ask.html", title, database=database, hints=HINTS.items()
-        )
+        return _render_question(request, database)
     situation = Situation(request.GET["what"])
     if situation != Situation.SERVER:
         return _render_proposals(request, database, situation)
@@ -83,6 +83,14 @@ def guide_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
     )
 
 
+def _render_question(request: HttpRequest, database: Database) -> HttpResponseBase:
+    context: dict[str, Any] = {"database": database, "hints": HINTS.items()}
+    with suppress(ServiceError):  # The database has no WAL, or the user may not read it.
+        server = history_server(database, by=current_user(request))
+        context["history_form"] = HistoryForm(request, server, database)
+    return render_site_page(request, "restore_guide/ask.html", f"Restore {database.name}", **context)
+
+
 def _render_proposals(
     request: HttpRequest,
     database: Database,
@@ -106,7 +114,7 @@ def _render_proposals(
         # Unless pgbr has noticed the mistake, the page starts with the question about a row.
         if recommended is None or recommended.job == "search":
             recommended = None
-            form.fields["table"].widget.attrs["autofocus"] = True
+            form.fields["search"].widget.attrs["autofocus"] = True
     return render_site_page(
         request,
         "restore_guide/proposals.html",

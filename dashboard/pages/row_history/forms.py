@@ -1,4 +1,4 @@
-"""The form that asks for a table and for what the user knows of a row."""
+"""The form that asks for what the user knows of a row."""
 
 from __future__ import annotations
 
@@ -22,13 +22,14 @@ from jobs.repair.rows.report import KINDS
 from jobs.requests.row_history import read_query
 from jobs.row_history.enqueue import HistoryOrder
 from jobs.row_history.query import DEFAULT_LIMIT
+from pgbr.postgres.client.undo_names import is_undo_table
 
 MAX_SUGGESTED_TABLES = 2000
 FOLDED = ("until", "where", "where_new", "columns", "only", "limit")
 
 
-def _text(label: str, *, required: bool = False, **attrs: str) -> forms.CharField:
-    return forms.CharField(label=label, required=required, widget=forms.TextInput(NO_AUTOFILL_ATTRS | attrs))
+def _text(label: str, **attrs: str) -> forms.CharField:
+    return forms.CharField(label=label, required=False, widget=forms.TextInput(NO_AUTOFILL_ATTRS | attrs))
 
 
 def _lines(flag: str, help_text: str) -> forms.CharField:
@@ -41,7 +42,8 @@ def _lines(flag: str, help_text: str) -> forms.CharField:
 class HistoryForm(OptionalKeyForm):
     """`known_column` and `known_value` add a condition to `where`. Times are in the viewer's time zone."""
 
-    table = _text(HISTORY_LABELS["table"], required=True, list="history-tables")
+    search = _text(HISTORY_LABELS["search"], placeholder="a name, a title or any other text")
+    table = _text(HISTORY_LABELS["table"], list="history-tables", placeholder="all tables")
     known_column = _text("Column", list="history-columns", placeholder="such as id or name")
     known_value = _text("Value", placeholder="its exact value")
     since = _text(HISTORY_LABELS["since"], placeholder="24 hours ago")
@@ -90,7 +92,9 @@ class HistoryForm(OptionalKeyForm):
         found = []
         for table_oid, columns in known.columns.items():
             table = known.tables.get(table_oid)
-            if table and not table.gone_lsn and table.schema_oid in known.schemas:
+            if table is None or table.gone_lsn or table.schema_oid not in known.schemas:
+                continue
+            if not is_undo_table(known.schemas[table.schema_oid], table.name):
                 names = [name_pattern(column.name) for column in columns if not column.dropped_by]
                 found.append((name_pattern(known.schemas[table.schema_oid], table.name), "\n".join(names)))
         return sorted(found)[:MAX_SUGGESTED_TABLES]
@@ -111,7 +115,7 @@ class HistoryForm(OptionalKeyForm):
             if values[name]:
                 with as_invalid_value(name, ServiceError):
                     given[name] = resolve_time(self.server, values[name], timezone.get_current_timezone()).at
-        query = read_query(values["table"], **given)
+        query = read_query(values["table"], search=values["search"], **given)
         return HistoryOrder(self.server, self.database, query, values["private_key"])
 
     def field_of(self, error: Exception) -> str | None:

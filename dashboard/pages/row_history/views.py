@@ -8,6 +8,7 @@ from django.contrib import messages
 from django.core.paginator import Paginator
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
+from django.urls import reverse
 
 from dashboard.pages.common import formats, secret_inputs
 from dashboard.pages.common.base import current_user, requested_row
@@ -23,7 +24,8 @@ from jobs.models.history import Status
 from jobs.requests.row_history import history_server
 from jobs.row_history.display import changed_values, describe_counts, excerpt
 from jobs.row_history.enqueue import check_order, enqueue_history
-from jobs.row_history.query import HistoryQuery
+from jobs.row_history.limits import DroppedTable
+from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Entry
 from jobs.row_history.stored import view_history, view_query
 
@@ -52,6 +54,10 @@ def start_page(request: HttpRequest) -> HttpResponseBase:
             job_id = enqueue_history(order, check_order(order, by=by), by=by)
             secret_inputs.clear_secrets(request)
             return redirect("admin:jobs_restorejob_change", job_id)
+        except DroppedTable as error:
+            messages.warning(request, formats.localize_timestamps(str(error)))
+            guide = reverse("restore-guide", args=[database.pk])
+            return redirect(f"{guide}?what=table&incident={error.point.public_id}")
         except USER_ERRORS as error:
             form.add_error(form.field_of(error), with_labels(str(error), "row history"))
     return render_site_page(
@@ -74,7 +80,7 @@ def _initial(request: HttpRequest) -> dict[str, Any]:
             return _as_typed(view_query(earlier, by=current_user(request)))
         except USER_ERRORS as error:
             messages.warning(request, with_labels(str(error)))
-            return {"table": earlier.source_name}
+            return {} if earlier.source_name == ALL_TABLES else {"table": earlier.source_name}
     initial: dict[str, Any] = {"only": request.GET.getlist("only")}
     for name in ("table", "where", "where_new", "column", "since", "until"):
         initial[name] = sanitize_text("\n".join(request.GET.getlist(name)))
@@ -116,6 +122,7 @@ def _entry_context(entry: Entry) -> dict[str, Any]:
     rows = []
     for change in entry.changes[:MAX_SHOWN_ROWS]:
         key = [(name, excerpt(value)) for name, value in change.key.items()]
-        rows.append({"kind": change.kind, "key": key, "columns": changed_values(change)})
+        labels = [(name, text) for name, text in change.labels.items() if name not in change.key]
+        rows.append(vars(change) | {"key": key, "labels": labels, "columns": changed_values(change)})
     unlisted = sum(entry.counts.values()) - len(rows)
     return vars(entry) | {"summary": describe_counts(entry), "rows": rows, "unlisted": unlisted}

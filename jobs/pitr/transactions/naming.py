@@ -16,7 +16,7 @@ from jobs.pitr.points.recovery_points import restore_periods
 from jobs.pitr.points.scrubs import refreshes_of
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
 from jobs.restore.target_server.names import is_temporary_name
-from pgbr.postgres.client.undo_names import NAME, TABLE_NAME
+from pgbr.postgres.client.undo_names import TABLE_NAME, is_undo_table
 from pgbr.postgres.wal.indexer import RangeIndex
 from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.tables import ORDINARY, PARTITIONED, REWRITE_NAME, UNKNOWN, UNLOGGED
@@ -148,8 +148,7 @@ class Namer:
         return self._is_undo(oid) or self.known.tables[oid].name in self._metadata_tables
 
     def _is_undo(self, oid: int) -> bool:
-        schema, table = self.name_of(oid)
-        return bool(re.fullmatch(NAME, schema) or re.fullmatch(TABLE_NAME, table, re.DOTALL))
+        return is_undo_table(*self.name_of(oid))
 
     @cached_property
     def _metadata_tables(self) -> set[str]:

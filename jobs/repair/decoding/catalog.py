@@ -6,12 +6,14 @@ The queries read only catalogs. They avoid functions such as pg_partition_tree, 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 from jobs.errors import InvalidValue
 from jobs.repair.rows.column_names import name_pattern
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.postgres.client.undo_names import is_undo_table
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.chunks import COMPRESSED_COLUMN, is_chunk
 from pgbr.postgres.dumpfiles.patterns import NamePattern
@@ -24,6 +26,11 @@ TABLES = f"""
 SELECT c.oid, {name_bytes("nspname")}, {name_bytes("relname")}
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
+"""
+# The tables, apart from partitions and children, that have or had a column of variable length.
+WITH_TEXT = """
+SELECT DISTINCT attrelid FROM pg_attribute
+WHERE attlen < 0 AND attrelid NOT IN (SELECT inhrelid FROM pg_inherits)
 """
 RELATIONS = """
 WITH RECURSIVE tree (oid, attached_by) AS (
@@ -80,6 +87,10 @@ SETTINGS = """
 SELECT name, setting FROM pg_settings
 WHERE name IN ('TimeZone', 'DateStyle', 'server_encoding', 'wal_compression')
 """
+
+
+class NoSuchTable(InvalidValue):
+    """No live table has the typed name."""
 
 
 class ValueType(NamedTuple):
@@ -146,11 +157,11 @@ class Table:
     similar: dict[int, list[int]]
     has_compressed_chunks: bool = False
 
-    @property
+    @cached_property
     def name(self) -> RelationKey:
         return next(name for name, oid in self.catalog.tables.items() if oid == self.oid)
 
-    @property
+    @cached_property
     def columns(self) -> dict[str, Column]:
         return {column.name: column for column in self.relations[self.oid].columns if column.name}
 
@@ -176,7 +187,7 @@ def find_table(catalog: Catalog, text: str) -> int:
             raise InvalidValue("table", str(error)) from None
         found = [name for name in catalog.tables if pattern.matches(*name)]
     if not found:
-        raise InvalidValue(
+        raise NoSuchTable(
             "table",
             f"The database has no table {text!r}. Check the name. A view or a dropped table has no history.",
         )
@@ -184,6 +195,12 @@ def find_table(catalog: Catalog, text: str) -> int:
         names = format_names(name_pattern(*name) for name in found)
         raise InvalidValue("table", f"{text!r} matches {names}. Name one of them, with its schema.")
     return catalog.tables[found[0]]
+
+
+def tables_with_text(session: Session, catalog: Catalog) -> list[int]:
+    """Return the OIDs of the user's tables in which a row can have a text."""
+    found = {oid for (oid,) in session.execute(WITH_TEXT)}
+    return [oid for name, oid in catalog.tables.items() if oid in found and not is_undo_table(*name)]
 
 
 def read_table(session: Session, catalog: Catalog, oid: int) -> Table:

@@ -16,7 +16,7 @@ from django.utils import timezone
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Conflict
-from jobs.models import DeletedRepair, RestoreJob
+from jobs.models import DeletedRepair, PitrServer, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
 from jobs.pitr.recovery.times import format_time
 from jobs.repair.rows.report import RepairReport
@@ -47,6 +47,16 @@ def same_repairs(row: RestoreJob) -> QuerySet[RestoreJob]:
         return others.filter(recovery__server_id=row.recovery["server_id"], **{f"repair__{key}": repair[key]})
     origin = repair.get("preview_id") or str(row.id)
     return others.filter(Q(id=origin) | Q(repair__preview_id=origin))
+
+
+def reverted_transactions(server: PitrServer) -> dict[str, str]:
+    """Return the ID of the job that has reverted each of a server's transactions, wholly or in part."""
+    found = {}
+    for job in _repairs(Q(recovery__server_id=str(server.pk))):
+        repair = job.repair or {}
+        if _is_in_effect(job) and RepairReport.from_dict(repair["result"]).has_changes:
+            found |= dict.fromkeys(transactions_of(repair), str(job.id))
+    return found
 
 
 def refuse_repeat(row: RestoreJob) -> list[RestoreJob]:
@@ -132,7 +142,11 @@ def _other_repairs(row: RestoreJob) -> list[RestoreJob]:
     related = Q(target_name=row.target_name)
     if row.recovery:  # The database may have been renamed.
         related |= Q(recovery__server_id=row.recovery["server_id"])
-    jobs = RestoreJob.objects.filter(related, mode=REPAIR).exclude(id=row.id).select_related("database")
+    return [job for job in _repairs(related) if job.id != row.id]
+
+
+def _repairs(related: Q) -> list[RestoreJob]:
+    jobs = RestoreJob.objects.filter(related, mode=REPAIR).select_related("database")
     return [*jobs.defer("log"), *(each.as_job() for each in DeletedRepair.objects.filter(related))]
 
 

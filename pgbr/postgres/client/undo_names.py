@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from uuid import UUID
 
 PREFIX = "pgbr_undo_"
@@ -16,6 +17,10 @@ DUMP_EXCLUSIONS = (f"--exclude-schema={NAME}", f"--exclude-table=*.{NAME}*")
 def undo_schema_name(job_id: UUID) -> str:
     """Return the name of a job's undo schema, which is also the prefix of its undo tables."""
     return PREFIX + job_id.hex[:DIGITS]
+
+
+def is_undo_table(schema: str, table: str) -> bool:
+    return bool(re.fullmatch(NAME, schema) or re.fullmatch(TABLE_NAME, table, re.DOTALL))
 
 
 def is_not_undo(column: str) -> str:

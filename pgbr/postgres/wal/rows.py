@@ -15,6 +15,7 @@ from pgbr.postgres.wal.page_images import LZ4, PGLZ, decompress_image
 OMITTED_BYTES = 18  # of a tuple's header
 FLAGS_AT, HEADER_SIZE_AT, NULLS_AT = 2, 4, 5
 HAS_NULLS = 0x01
+HAS_VARIABLE_LENGTHS = 0x02
 HAS_POINTERS = 0x04
 POINTER_TAG, POINTER_BYTES = 0x01, 18
 IS_COMPRESSED = 0x02
@@ -97,9 +98,13 @@ def pointer_in(datum: bytes) -> Pointer | None:
     return Pointer(value_id, size - LONG_HEADER.size, stored & SIZE_BITS)
 
 
+def is_compressed(datum: bytes) -> bool:
+    return datum[0] & 3 == IS_COMPRESSED
+
+
 def plain_size(datum: bytes) -> int:
     """Return the size of a datum of variable length, without its header and once it is decompressed."""
-    if datum[0] & 3 == IS_COMPRESSED:
+    if is_compressed(datum):
         return int(LONG_HEADER.unpack_from(datum, LONG_HEADER.size)[0] & SIZE_BITS)
     return len(datum) - (1 if datum[0] & 1 else LONG_HEADER.size)
 
@@ -108,12 +113,12 @@ def same_content(one: bytes, other: bytes) -> bool:
     """Compare two datums of variable length, whatever their headers and compression."""
     if plain_size(one) != plain_size(other):
         return False
-    return one == other or _content(one) == _content(other)
+    return one == other or content_of(one) == content_of(other)
 
 
-def _content(datum: bytes) -> bytes:
+def content_of(datum: bytes) -> bytes:
     size = plain_size(datum)
-    if datum[0] & 3 != IS_COMPRESSED:
+    if not is_compressed(datum):
         return datum[len(datum) - size :]
     return decompress_image(datum[8:], LZ4 if datum[7] >> 6 else PGLZ, size)
 
@@ -124,7 +129,7 @@ def split_chunk(row: bytes) -> tuple[int, int, bytes]:
     if not content:
         raise WrongLayout
     value_id, number = struct.unpack_from("=II", data_of(row))
-    return value_id, number, _content(content)
+    return value_id, number, content_of(content)
 
 
 def join_chunks(pointer: Pointer, chunks: Mapping[int, bytes]) -> bytes | None:
