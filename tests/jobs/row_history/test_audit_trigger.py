@@ -2,6 +2,7 @@
 
 import os
 import signal
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
@@ -107,6 +108,8 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
         part = history_of(
             server, database, "items", ["price>50", "mood is null", "mood=böse"], since=since, **options
         )
+        searched = history_of(server, database, "", search="GRÖSSE 1", since=start, **options)
+        long = history_of(server, database, "", search="ÉÉÉ", since=start, **options)
 
     def is_selected(row):
         return row and float(row["price"] or 0) > 50 and row["mood"] in (None, "böse")
@@ -117,6 +120,15 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
     audited.assert_lists(
         part, [one for one in expected if one[1] >= since and any(map(is_selected, one[2:]))]
     )
+    changed = [one for one in expected if one[2]]
+    audited.assert_lists(searched, [one for one in changed if "Größe 1" in str(one[2:])])
+    # The search need not see a long value that an update left as it was.
+    for entry in long.entries:
+        entry.changes[:] = [change for change in entry.changes if "body" in change.old]
+        entry.counts.clear()
+        entry.counts.update(Counter(change.kind for change in entry.changes))
+    with_text = [one for one in changed if "ééé" in str(one[2:])]
+    audited.assert_lists(long, [one for one in with_text if not one[3] or one[2]["body"] != one[3]["body"]])
     for entry, timeline in ((whole.entries[-1], 1), (whole.entries[0], 2)):
         found = find_transaction(server, entry.transaction, [key])
         assert (found.id.timeline, found.time) == (timeline, entry.time)

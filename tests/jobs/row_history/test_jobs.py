@@ -71,7 +71,7 @@ def test_one_wrong_write_among_similar_ones_is_found_and_reverted_as_advised(rep
 
     said = history("--table=users", "--column=plan", "--ids")
     assert "Found 2 transactions" in said.err
-    assert said.out == f"--transaction={mistake}\n"
+    assert said.out == ""  # One is reverted, and the other is the repair.
 
 
 def test_short_lived_rows_are_found_and_ids_are_printed_only_if_none_is_missing(repairs, history, tmp_path):
