@@ -9,6 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema, create_model
 
 from dashboard.api.messages import in_api_terms
 from jobs.kinds import BY_NAME
+from jobs.repair.rows.nearby import Relation
 from pgbr.postgres import options
 from pgbr.postgres.dump.options import FIELDS as DUMP_FIELDS
 
@@ -88,6 +89,25 @@ class UnselectedChanges(BaseModel):
     columns: list[str] = Field(description="The columns that the selected transactions updated.")
 
 
+class NearbyTransactions(BaseModel):
+    """A transaction that is not selected, or several that did the same."""
+
+    transactions: list[str]
+    time: Time
+    summary: str
+    tables: list[dict[str, str | int]] = Field(description="`name`, `inserted`, `updated` and `deleted`.")
+    relation: Relation | None
+
+
+class RepairNearby(BaseModel):
+    """The transactions within seconds of the selected ones. Only a preview lists them."""
+
+    related: list[NearbyTransactions] = []
+    others: list[NearbyTransactions] = Field(default=[], description="The nearest unrelated ones.")
+    unlisted: int = 0
+    complete: bool = Field(default=True, description="If false, there were too many to compare them all.")
+
+
 class RepairCounts(BaseModel):
     """The rows that are changed, without those that have conflicts."""
 
@@ -103,6 +123,10 @@ class RepairCounts(BaseModel):
     skipped_kept: int = Field(0, description="How many of the rows with conflicts can be downloaded.")
     edited_columns: dict[str, list[str]] = Field({}, description="By table, the columns for `discard_edits`.")
     unselected: list[UnselectedChanges] = []
+    nearby: RepairNearby = RepairNearby()
+    change_times: dict[str, list[str]] = Field({}, description="By table, columns to pass as `keep_columns`.")
+    needed: list[str] = Field([], description="Tables with conflicts in rows that others may depend on.")
+    doubted: list[str] = Field([], description="Tables with conflicts, in which keys may have been reused.")
 
 
 class UndoCounts(RepairCounts):

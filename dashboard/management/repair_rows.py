@@ -80,7 +80,7 @@ def _format_samples(table: str, samples: list[Sample]) -> list[str]:
     for sample in samples:
         action = "no change" if sample.action == "none" else sample.action
         if sample.stays:
-            action = "inserted, stays"
+            action = "in the way" if sample.conflict else "inserted, stays"
         if sample.conflict:
             action += f" (conflict: {sample.conflict})"
         rows.append([printable(action), *(_cell(sample, name) for name in names)])

@@ -14,11 +14,14 @@ from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.runtime.summaries import ACCESS_PREFIX
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
+from pgbr.util.text import join_first
 
 if TYPE_CHECKING:
-    from jobs.repair.rows.report import RepairReport
+    from jobs.repair.rows.advice import Advice
+    from jobs.repair.rows.nearby import Nearby, NearbyLine
 
 MAX_WARNINGS = 20
+MAX_UNRELATED = 3
 # No entry for a failed drill: its job fails.
 DRILL_LABELS = {Proof.PROVEN.value: "passed", Proof.PARTLY.value: "passed with gaps"}
 
@@ -86,12 +89,14 @@ def _format_repair(view: JobView) -> list[str]:
         return []
     # These would slow every command that starts a job.
     from jobs.repair.order import recorded_report
+    from jobs.repair.rows.advice import Advice
     from jobs.repair.rows.report import STOP_WRITERS
     from jobs.repair.source import method_of
 
     report = recorded_report(view.repair)
     if report is None:
         return []
+    advice = Advice(report)
     is_preview = view.repair["preview"]
     lines: list[str] = []
     if report.sequence_statements:
@@ -103,7 +108,7 @@ def _format_repair(view: JobView) -> list[str]:
     for conflict in report.conflicts:
         lines += ["  " + printable(f"{conflict_label} {conflict}")]
         if is_preview:
-            lines += [f"    {conflict.remedy}"]
+            lines += [f"    {printable(advice.remedy(conflict))}"]
     if not lines:
         lines += ["  no changes"]
     if report.skipped_kept:
@@ -112,11 +117,11 @@ def _format_repair(view: JobView) -> list[str]:
         lines += [
             f"  To bring deleted rows back without their edits, add `{printable(report.discard_options)}`."
         ]
-    lines += _format_unselected(view, report)
+    lines += _format_nearby(view, report.nearby)
     if notice := view.repair.get("replay_notice"):
         lines += [f"  {printable(notice)}"]
-    if is_preview and report.has_changes:
-        lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, report)]
+    if is_preview and (report.has_changes or advice.keep_columns):
+        lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, advice)]
     elif report.blocked_seconds:
         lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
     elif report.has_changes:
@@ -127,24 +132,42 @@ def _format_repair(view: JobView) -> list[str]:
     return lines
 
 
-def _format_unselected(view: JobView, report: RepairReport) -> list[str]:
+def _format_nearby(view: JobView, nearby: Nearby) -> list[str]:
+    from dashboard.management.repair_selection import transaction_options
+
     lines = []
-    for one in report.unselected:
-        options = " ".join(f"--{name} {shlex.quote(value)}" for name, value in one.history_options)
-        history = escape_controls(f"{command('history')} {shlex.quote(view.database)} {options}")
+    if nearby.related:
+        repair = view.repair or {}
+        server = (view.recovery or {})["server"]
+        ids = transaction_options([*repair["transactions"], *nearby.closest_ids])
+        words = shlex.join([server, "--into", view.database, *ids, "--preview"])
+        lines += ["  These unselected transactions ran within seconds, and may be part of the same action:"]
+        lines += map(_format_nearby_line, nearby.closest)
         lines += [
-            f"  {printable(str(one))}",
-            f"    If you may have missed some, list {one.history_label} with `{history}`.",
+            f"  Unless they were intended, add them with `{command('repair')} {escape_controls(words)}`."
         ]
+    if further := [*nearby.looser, *nearby.others[:MAX_UNRELATED]]:
+        lines += ["  These ran within seconds too. To add one, repeat `--transaction`."]
+        lines += map(_format_nearby_line, further)
+    if nearby.other_count > MAX_UNRELATED:
+        lines += [f"    … and {nearby.other_count - MAX_UNRELATED:,} more without related rows"]
+    if nearby.notice:
+        lines += [f"  {nearby.notice}"]
     return lines
 
 
-def _apply_advice(view: JobView, report: RepairReport) -> list[str]:
+def _format_nearby_line(line: NearbyLine) -> str:
+    return "    " + printable(f"{join_first(line.transactions, 1)}: {line.summary}. {line.reason}")
+
+
+def _apply_advice(view: JobView, advice: Advice) -> list[str]:
     """Return the command that applies a preview. Of a period, the user must say what the mistake was."""
     repair = view.repair or {}
-    apply = printable(f"{command('repair')} {shlex.quote(view.database)} --apply {view.id}")
-    if report.conflicts:
-        apply += " --skip-conflicts"
+    report = advice.report
+    apply = printable(f"{command('repair')} {shlex.quote(view.database)} --apply {view.id} {advice.options}")
+    if not advice.can_apply:
+        step = "To see the remaining conflicts" if advice.keep_columns else "After resolving them"
+        return ["  " + printable(f"Nothing was changed. {advice.against_skipping} {step}, run `{apply}`.")]
     options = "`--table`, `--column`, `--only` or `--where`"
     selections = ("columns", "groups", "added_selections")
     if repair.get("until") and not any(repair.get(key) for key in selections):

@@ -237,6 +237,7 @@ class _Run:
             target,
             self._note_replay,
             replay_reason,
+            nearby_in=self.conninfo if self.order.mode == PREVIEW else None,
         )
 
     def _note_replay(self, notice: str) -> None:

@@ -23,7 +23,10 @@ CANNOT_TELL = (
     "A repair from a backup or a time cannot tell a mistake from an intended delete or a later edit."
 )
 PERIOD_CANNOT_TELL = "Intended changes inside the period are reverted too, unless you leave them out."
-EXACT = "This method is exact: it takes back only what the selected transactions did."
+REVERTS = (
+    "This method takes back only what the selected transactions did, which may be part of a larger action."
+)
+ONLY_DATABASE = "Only the database is repaired, and not the application's files, caches or search indexes."
 COMPARES_PERIOD = (
     "This method compares two states: the selected rows and columns return to the start of the period, and "
     "lose any intended changes inside it."
@@ -218,10 +221,10 @@ class Transactions(Source):
 
 
 def method_of(repair: Mapping[str, Any]) -> str:
-    """Return the sentence that says whether the source in a job's `repair` column is exact."""
+    """Return the sentences that say what the source in a job's `repair` column can take back."""
     if transactions_of(repair):
-        return EXACT
-    return COMPARES_PERIOD if repair.get("until") else COMPARES_LIVE
+        return f"{REVERTS} {ONLY_DATABASE}"
+    return f"{COMPARES_PERIOD if repair.get('until') else COMPARES_LIVE} {ONLY_DATABASE}"
 
 
 def recorded_source(row: RestoreJob) -> Source:

@@ -249,6 +249,20 @@ def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User)
     )
 
 
+def build_with_transactions(row: RestoreJob, ids: str, keys: Sequence[str] = (), *, by: User) -> RepairOrder:
+    """Return a preview of the job's transactions and of those with the comma-separated `ids`.
+
+    It has no selection, because that would leave out the added transactions' tables.
+    """
+    require_job_rights(row, by)
+    order = recorded_order(row)
+    source = order.source
+    if not isinstance(source, Transactions):
+        raise ServiceError(f"Job {row.id} does not revert transactions.")
+    choices = RepairChoices(PREVIEW, RepairSelection(()), replace(order.policy, groups=()), order.flags, keys)
+    return build_revert(source.server, order.database, choices, [*map(str, source.ids), ids], by=by)
+
+
 def _bound_to(tables: Sequence[str], condition: Condition) -> Condition:
     """Name the only table in a condition, so that it does not apply to a namesake in an added table."""
     if len(tables) > 1 or QUALIFIED.fullmatch(condition.column):

@@ -13,8 +13,10 @@ from dashboard.pages.repair.undo_page import KEEP_COLUMNS_HELP
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.repair.order import recorded_report
+from jobs.repair.rows.advice import Advice
 from jobs.repair.rows.cautions import MIGRATION_TABLES
 from jobs.repair.rows.policy import CHOICES, Policy
+from jobs.repair.rows.reasons import PARENT_SKIPPED
 from jobs.repair.rows.repeats import transactions_of
 from jobs.repair.rows.report import CommonValue, Conflict, Group, RepairReport
 from pgbr.util.text import join_names
@@ -22,6 +24,7 @@ from pgbr.util.text import join_names
 ON = "on"  # The value of a switch.
 # More transactions were selected in bulk, and a run of similar ones can include the application's writes.
 MAX_TICKED_TRANSACTIONS = 20
+MAX_OPEN_CONFLICTS = 4
 # These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
 REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
 REMEDY_HELP = POLICY_HELP | {
@@ -59,6 +62,14 @@ class TableBoxes:
     records_migrations: bool
 
 
+@dataclass(frozen=True)
+class ConflictLine:
+    conflict: Conflict
+    remedy: str
+    boxes: list[Box]
+    is_folded: bool
+
+
 class Decision:
     """A job's previewed selection, and the ticked one, which is the posted `data` or the proposal."""
 
@@ -71,7 +82,8 @@ class Decision:
         self._shown_ids = self._all_ids.intersection(self._policy.groups or self._all_ids)
         self._shown_remedies = list(_remedies_in(self._policy))
         self._ids = self._shown_ids if self._policy.groups else self._proposed_ids()
-        self._remedies = self._shown_remedies
+        self.advice = Advice(self._report)
+        self._remedies = self._shown_remedies + [("keep_columns", name) for name in self.advice.keep_columns]
         self.skips_conflicts = self._policy.skip_conflicts
         self.has_choice = len(self.parts) > 1 or self._ids != self._all_ids
         if data is not None:
@@ -106,15 +118,24 @@ class Decision:
                 own.append(Box("table", table, "all of these"))
         return [TableBoxes(table, own, _records_migrations(table)) for table, own in boxes.items()]
 
-    def conflicts(self) -> list[tuple[Conflict, list[Box]]]:
-        """Return each conflict with its remedies. One that resolves several is beside the first."""
+    def conflicts(self) -> list[ConflictLine]:
+        """Return the conflicts, with those that follow from another's last.
+
+        A checkbox that resolves several is beside the first.
+        """
         offered = set(self._shown_remedies)
-        found = []
-        for conflict in self._report.conflicts:
+        found: list[ConflictLine] = []
+        for conflict in sorted(self._report.conflicts, key=lambda one: one.template == PARENT_SKIPPED):
             remedies = [remedy for remedy in self._remedies_for(conflict) if remedy not in offered]
             offered.update(remedies)
-            found.append((conflict, [self._remedy_box(*remedy) for remedy in remedies]))
+            boxes = [self._remedy_box(*remedy) for remedy in remedies]
+            is_folded = len(found) >= MAX_OPEN_CONFLICTS and not boxes
+            remedy = "" if boxes and conflict.choices else self.advice.remedy(conflict)
+            found.append(ConflictLine(conflict, remedy, boxes, is_folded))
         return found
+
+    def folded_conflicts(self) -> list[ConflictLine]:
+        return [line for line in self.conflicts() if line.is_folded]
 
     def earlier_remedies(self) -> list[Box]:
         """Return the remedies that the job has used, so that they can be cleared."""
@@ -142,6 +163,8 @@ class Decision:
             for counter in self._report.counters:  # Unlike a conflict's names, these are quoted.
                 if counter.replace('"', "") == f"{conflict.table}.{column}".replace('"', ""):
                     yield "adjust_columns", counter
+        if conflict.table in self._report.doubted and "trust_keys" not in conflict.choices:
+            yield "trust_keys", ON
         for name in conflict.choices:
             if CHOICES[name].is_switch:
                 yield name, ON
@@ -154,7 +177,10 @@ class Decision:
         if not CHOICES[name].is_switch:
             label = f"{REMEDY_LABELS.get(name, f'{label}:')} {value}"
         is_ticked, is_shown = (name, value) in self._remedies, (name, value) in self._shown_remedies
-        return Box(name, value, label, is_ticked, is_shown, REMEDY_HELP.get(name, ""))
+        help_text = REMEDY_HELP.get(name, "")
+        if name == "keep_columns" and value in self.advice.keep_columns:
+            help_text = "Recommended, because it only records when a row was last changed."
+        return Box(name, value, label, is_ticked, is_shown, help_text)
 
 
 def _offered_parts(report: RepairReport, policy: Policy) -> list[Group]:

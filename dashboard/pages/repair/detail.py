@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import urlencode
 
 from django.contrib.auth.models import User
 from django.http import HttpRequest
-from django.urls import reverse
 
 from dashboard.pages.common.base import current_user, visible_row
 from dashboard.pages.common.option_labels import REPAIR_LABELS
@@ -27,7 +25,7 @@ from jobs.repair.order import REPAIR_FIELDS, recorded_order, recorded_report
 from jobs.repair.permissions import may_see_values, view_rows
 from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.repeats import same_repairs, transactions_of
-from jobs.repair.rows.report import STOP_WRITERS, RepairReport, Unselected
+from jobs.repair.rows.report import STOP_WRITERS, RepairReport
 from jobs.repair.source import method_of
 from pgbr.util.text import join_names, pluralize
 
@@ -84,21 +82,16 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
     shown = [sample for sample in values.samples if is_pending or sample.conflict]
     context |= {"values": values, "samples": sample_tables(shown)}
     if can_apply:
+        can_grow = report.referring or report.nearby.related or report.nearby.others
         decision = Decision(row, request.POST or None)
         context |= {
             "decision": decision,
             "tables": decision.tables(values.common_values),
             "effect": _describe_effect(report),
-            "unselected": [(one, _history_url(row, one)) for one in report.unselected],
-            "asks_for_key": (report.referring or not stored.find_changes(row)) and _may_need_key(row),
+            "asks_for_key": (can_grow or not stored.find_changes(row)) and _may_need_key(row),
             "key_form": OptionalKeyForm(request),
         }
     return context
-
-
-def _history_url(row: RestoreJob, changes: Unselected) -> str:
-    query = urlencode([("database", str(row.database_id)), *changes.history_options])
-    return f"{reverse('history-new')}?{query}"
 
 
 def _describe_effect(report: RepairReport) -> str:

@@ -44,7 +44,13 @@ def sample_tables(samples: Sequence[Sample]) -> list[SampleTable]:
     tables: dict[tuple[str, ...], list[Sample]] = {}
     for sample in samples:
         tables.setdefault((sample.table, *sample.columns), []).append(sample)
-    return [_table(rows) for rows in tables.values()]
+    return [_table(rows) for rows in sorted(tables.values(), key=_urgency, reverse=True)]
+
+
+def _urgency(samples: list[Sample]) -> tuple[bool, bool]:
+    """The page folds the later tables, so those with a row in the way or in conflict come first."""
+    conflicts = [sample for sample in samples if sample.conflict]
+    return any(sample.stays for sample in conflicts), bool(conflicts)
 
 
 def _table(samples: list[Sample]) -> SampleTable:
@@ -63,7 +69,7 @@ def _table(samples: list[Sample]) -> SampleTable:
 
 def _action(sample: Sample) -> str:
     if sample.stays:
-        return "Newer row, stays"
+        return "In the way" if sample.conflict else "Newer row, stays"
     return ACTIONS[sample.action]
 
 

@@ -25,7 +25,12 @@ from jobs.models import RestoreJob
 from jobs.repair.order import RepairOrder
 from jobs.repair.permissions import download_skipped, find_repair
 from jobs.requests.approval import Checked, NotConfirmed, check_order
-from jobs.requests.repair import build_apply, build_with_referring, read_repair_choices
+from jobs.requests.repair import (
+    build_apply,
+    build_with_referring,
+    build_with_transactions,
+    read_repair_choices,
+)
 from pgbr.util.text import uuid_or_none
 
 # The step that another page posts. It starts the preview, unless there is something to enter or the user
@@ -97,6 +102,8 @@ def _decided_order(request: HttpRequest, row: RestoreJob, keys: Sequence[str]) -
     by, step = current_user(request), request.POST.get("step")
     if step == "referring":
         return build_with_referring(row, keys=keys, by=by)
+    if "add" in request.POST:
+        return build_with_transactions(row, request.POST["add"], keys, by=by)
     decision = Decision(row, request.POST)
     applies = step == "go" and decision.is_shown
     choices = read_repair_choices(preview=not applies, keys=keys, **decision.policy(applies=applies))

@@ -53,7 +53,7 @@ class TransactionRun:
         """A phrase such as "each updated 1 row in products", or "together ..." if their counts differ."""
         if all(each.tables == self.first.tables for each in self.transactions):
             return f"each {self.first.summary}"
-        return f"together {self._total().summary}"
+        return f"together {self.total().summary}"
 
     @property
     def warnings(self) -> list[str]:
@@ -74,7 +74,7 @@ class TransactionRun:
         """Return it as JSON. A single transaction has its usual form."""
         if self.is_single:
             return self.first.as_dict()
-        total = self._total().as_dict()
+        total = self.total().as_dict()
         return {
             "ids": [str(each.id) for each in self.transactions],
             "first_time": self.first.time.isoformat(),
@@ -85,7 +85,7 @@ class TransactionRun:
             "burst": self.is_burst,
         }
 
-    def _total(self) -> Transaction:
+    def total(self) -> Transaction:
         """Return the first transaction with the counts of all."""
         tables = defaultdict(list)
         for transaction in self.transactions:

@@ -30,6 +30,11 @@ REISSUED = (
     "them, download the skipped rows and insert them under new keys. Use `--trust-keys` only if each key "
     "still belongs to the same row."
 )
+DOUBTED = (
+    "In {}, new rows may have taken old keys, because the table was emptied, lost most of its rows or had "
+    "its sequence set back. Such rows are conflicts, and so are their children. If each key still belongs to "
+    "the same row, use `--trust-keys`."
+)
 COLUMN_NAMES = """SELECT attrelid::bigint, array_agg(attname::text ORDER BY attname) FROM pg_attribute
 WHERE attrelid = ANY (%s::oid[]) AND NOT attisdropped GROUP BY 1"""
 
@@ -43,6 +48,8 @@ def plan_cautions(
         "trust_keys" in one.choices for one in report.conflicts
     ):
         yield REISSUED
+    if report.doubted:
+        yield DOUBTED.format(format_names(report.doubted))
     yield from counters.unrelated_warnings(tables, report)
     if policy.adjust_columns and policy.keep_tables:
         yield (
@@ -79,12 +86,6 @@ def _identity_cautions(
 ) -> Iterator[str]:
     """Yield the warnings about rows that may not be what they seem."""
     name = staged.live.name
-    if staged.distrusts_keys and counts.conflicts:
-        yield (
-            f"{name} was emptied, lost most of its rows or had its sequence set back, so new rows may have "
-            "taken old keys. Such rows are conflicts, and so are their children. If each key still belongs "
-            "to the same row, use `--trust-keys`."
-        )
     if not policy.trust_keys:
         yield from reused_keys.replacement_warnings(session, staged)
     if counts.inserted:

@@ -25,6 +25,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
+from jobs.repair.rows.nearby import Nearby
 from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
@@ -161,6 +162,7 @@ class Changes:
     reissued: list[ReissuedKeys] = field(default_factory=list)
     source: Identifiers = field(default_factory=Identifiers)
     estimated: list[SequencePosition] = field(default_factory=list)
+    nearby: Nearby = field(default_factory=Nearby)
 
     @property
     def is_set(self) -> bool:
@@ -191,6 +193,7 @@ class Changes:
             reissued=[ReissuedKeys(**one) for one in values.get("reissued", ())],
             source=Identifiers(**values.get("source", {})),
             estimated=_positions(values.get("estimated", [])),
+            nearby=Nearby.from_dict(values.get("nearby", {})),
         )
 
 

@@ -100,6 +100,29 @@ def _marking_violations(staged: Staged, checks: Sequence[Check]) -> Iterator[str
     yield _analysis(staged)
 
 
+def rows_in_the_way(staged: Staged, index: UniqueIndex) -> str:
+    """Return a query for the positions of the live rows that have a conflict's value in an index."""
+    values, equal = _index_values(index)
+    reason = sql.quote(reasons.TAKEN.format(index.name))
+    return f"""SELECT l.tableoid, l.ctid
+        FROM (SELECT {values} FROM {staged.plan} p WHERE pgbr_conflict = {reason}) i
+        JOIN (SELECT tableoid, ctid, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}"""
+
+
+def _index_values(index: UniqueIndex) -> tuple[str, str]:
+    """Return a select list with a row's values in an index, and the condition that those of i and l clash."""
+    names = [f"k{number}" for number in range(len(index.expressions))]
+    values = ", ".join(f"{one} AS {name}" for one, name in zip(index.expressions, names, strict=True))
+    lefts = qualified("i", names)
+    rights = qualified("l", names)
+    operators = index.operators
+    if index.nulls_equal:  # Arrays treat NULLs as equal and, unlike IS NOT DISTINCT FROM, can be hashed.
+        lefts = [f"ARRAY[{one}]" for one in lefts]
+        rights = [f"ARRAY[{one}]" for one in rights]
+        operators = ["="] * len(names)
+    return values, catalog.compare(lefts, operators, rights, index.collations)
+
+
 @dataclass(frozen=True)
 class _Round:
     """The rules of one round. They ignore its own findings, so that their order does not matter."""
@@ -128,15 +151,9 @@ class _Round:
         """Yield the rules for a value that a live row or another written one has. Neither may give way."""
         if not (staged.has_inserts or (staged.updates_any(index.key) if index.key else staged.changed)):
             return
-        names = [f"k{number}" for number in range(len(index.expressions))]
-        values = ", ".join(f"{one} AS {name}" for one, name in zip(index.expressions, names, strict=True))
+        values, equal = _index_values(index)
         incoming = f"""(SELECT pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {values}
             FROM {self.planned(staged, WRITTEN)} p WHERE {index.condition})"""
-        lefts, rights, operators = qualified("i", names), qualified("l", names), index.operators
-        if index.nulls_equal:  # Arrays treat NULLs as equal and, unlike IS NOT DISTINCT FROM, can be hashed.
-            lefts, rights = ([f"ARRAY[{one}]" for one in side] for side in (lefts, rights))
-            operators = ["="] * len(names)
-        equal = catalog.compare(lefts, operators, rights, index.collations)
         # Deletes run first, then updates in no particular order, then inserts.
         gives_way = f"""w.pgbr_action = 'delete' OR {index.deferrable} OR i.pgbr_action = 'insert'
             OR w.pgbr_n = i.pgbr_n"""

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 
 from jobs.repair.rows import reasons
 from jobs.repair.rows.catalog import Reference, column_list, qualified, same_text
-from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.column_types import FLOATS
 from jobs.repair.rows.report import RepairReport
 from jobs.repair.rows.selecting import numbers_of
@@ -32,17 +31,6 @@ def changed_counters(staged: Staged, references: Sequence[Reference]) -> list[st
         if key.child.root == staged.live.table.oid:
             referring.update(key.child.columns)
     return [name for name in staged.numbers if name in staged.changed and name not in referring]
-
-
-def contested(staged: Staged, references: Sequence[Reference], report: RepairReport) -> list[str]:
-    """Return the counters whose conflicts adjusting might resolve, as SCHEMA.TABLE.COLUMN."""
-    clashing = set()
-    for conflict in report.conflicts:
-        if conflict.table == staged.live.name:
-            clashing.update(conflict.columns)
-    clashing -= set(staged.adjusted)
-    names = [name for name in changed_counters(staged, references) if name in clashing]
-    return [name_pattern(*staged.live.table.key, name) for name in names]
 
 
 def remember_rows(session: Session, staged: Staged) -> None:

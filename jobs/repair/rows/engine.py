@@ -7,7 +7,6 @@ a repair that only inserts rows first tries to do without the lock.
 
 from __future__ import annotations
 
-import shlex
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -15,6 +14,7 @@ from dataclasses import asdict, replace
 from functools import partial
 
 from jobs.repair.rows import (
+    advice_facts,
     catalog,
     columns,
     counters,
@@ -25,6 +25,7 @@ from jobs.repair.rows import (
     strangers,
     summary,
 )
+from jobs.repair.rows.advice import Advice
 from jobs.repair.rows.catalog import Reference
 from jobs.repair.rows.cautions import (
     mixed_cautions,
@@ -60,16 +61,10 @@ from pgbr.postgres.restore.flags import RestoreFlags
 
 # Compiling the large generated expressions takes longer than it saves.
 SETTINGS = f"{TEXT_SETTINGS}; SET jit = off; SET work_mem = '32MB'; SET default_statistics_target = 10"
-KEEP_ADVICE = "To revert those rows except for such a column, use `--keep-column`."
-ADJUST_ADVICE = (
-    "If a number is a total that later writes added to, take back only the mistake's difference with "
-    "`--adjust-column {}`. If it was corrected or set on purpose, keep it."
-)
 SKIPPING_RISKS = (
     "Totals that triggers derive from skipped rows may be wrong, and rows that refer to them without a "
     "foreign key, such as by a path, may point to another row."
 )
-SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
 
 
 def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> RepairReport:
@@ -81,6 +76,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         _undo_schema(session, tables, "")
         with _planned(session, tables, policy) as (references, report):
             report = _with_samples(session, tables, _completed(session, chosen, report, changes, policy))
+        report.needed.extend(advice_facts.needed_tables(session, tables, report))
         _add_groups(session, chosen, report)
         for staged in tables:
             if policy.can_adjust and staged.changes.is_compared:
@@ -89,7 +85,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
             report.sequence_statements.append(advancing_statement(session, position))
         report.warnings.extend(_skipping_risks(report))
         session.execute("ROLLBACK")
-    return report
+    return replace(report, nearby=changes.nearby)
 
 
 def prepare_changes(
@@ -242,9 +238,10 @@ def _planned(
         counters.mark_partly_back(session, tables, references)
         find_conflicts(session, tables, references, max_rounds)
         report = summary.count_rows(session, tables)
-        if policy.can_adjust:
-            for staged in tables:
-                report.counters.extend(counters.contested(staged, references, report))
+        for staged, counts in zip(tables, report.tables, strict=True):
+            advice_facts.add_column_facts(session, staged, references, report, can_adjust=policy.can_adjust)
+            if staged.distrusts_keys and counts.conflicts:
+                report.doubted.append(counts.name)
         yield references, report
 
 
@@ -284,6 +281,7 @@ def _add_groups(session: Session, chosen: Chosen, report: RepairReport) -> None:
 def _with_samples(session: Session, tables: Sequence[Staged], report: RepairReport) -> RepairReport:
     samples: list[Sample] = []
     for staged, counts, own in zip(tables, report.tables, summary.sample_rows(session, tables), strict=True):
+        samples += advice_facts.samples_in_the_way(session, staged, report)
         samples += own
         if counts.inserted:
             samples += staying.samples(session, staged)
@@ -304,14 +302,8 @@ def _refuse_conflicts(
     if policy.skip_conflicts:
         skipped = " ".join([f"Skipped {report.conflict_text}.", *_skipping_risks(report)])
         return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
-    advice = SKIP_ADVICE if report.has_changes else "No other row needs a change."
-    if any(conflict.columns for conflict in report.conflicts):
-        advice = f"{KEEP_ADVICE} {advice}"
-    if report.edited_columns:
-        advice = f"To bring deleted rows back without their edits, use `{report.discard_options}`. {advice}"
-    if report.counters:
-        advice = f"{ADJUST_ADVICE.format(shlex.quote(report.counters[0]))} {advice}"
-    advice = " ".join([advice, *mixed_cautions(report.conflicts)])
+    report.needed.extend(advice_facts.needed_tables(session, tables, report))
+    advice = " ".join([*Advice(report).sentences(), *mixed_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
     raise HasConflicts(message, _with_samples(session, tables, report))
 

@@ -7,6 +7,7 @@ That text is also all that a stored job has, so the templates below serve as the
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
 MIXED = "also changed by another transaction between the selected ones"
 BOTH_CHANGED = MIXED + ", in {}"
@@ -27,27 +28,44 @@ PARENT_REUSED = "another row may have taken the key of its parent in {}"
 PARENT_MISSING = "its parent in {} is missing"
 REFERRED_TO = "rows of {} still refer to it"
 
-KEEP = "Keep the later values with `--keep-column`, or skip these rows."
-CORRECT = "Skip these rows, and correct them manually."
-DELETE = "Skip these rows, and delete those that you do not need."
-TRUST = "Skip these rows. If each key still belongs to the same row, use `--trust-keys`."
+
+class Remedy(NamedTuple):
+    """`skipping` is left out of the advice if skipping would do harm."""
+
+    resolving: str
+    skipping: str = "Otherwise, skip these rows."
+
+
+KEEP = Remedy("Keep the later values with `--keep-column`.")
+CORRECT = Remedy("Correct these rows manually.", "You can skip them until then.")
+DELETE = Remedy("Delete those of these rows that you do not need.", "Skip the others.")
+TRUST = Remedy(
+    "If each key still belongs to the same row, use `--trust-keys`. If not, the old rows need new keys, or "
+    "their tables must be recovered to before the mistake.",
+    "You can skip them until then.",
+)
 REMEDIES = {
-    MIXED: "Revert fewer transactions at a time, or select the columns in a period.",
-    EDITED_AND_DELETED: "Bring these rows back with `--discard-edit` for each column, or skip them.",
-    AMBIGUOUS: "Select these rows by their keys, or select only the transactions whose changes should go.",
-    RELOADED: "Revert the deleted and inserted rows too, or select the columns in a period.",
-    UNREAD: "Revert the transactions one at a time, the newest first.",
-    DELETED_LATER: "Skip these rows. If that delete was a mistake too, revert it first.",
+    MIXED: Remedy("Revert fewer transactions at a time, or select the columns in a period.", ""),
+    EDITED_AND_DELETED: Remedy("Bring these rows back with `--discard-edit` for each column."),
+    AMBIGUOUS: Remedy(
+        "Select these rows by their keys, or select only the transactions whose changes should go.", ""
+    ),
+    RELOADED: Remedy("Revert the deleted and inserted rows too, or select the columns in a period.", ""),
+    UNREAD: Remedy("Revert the transactions one at a time, the newest first.", ""),
+    DELETED_LATER: Remedy("If that delete was a mistake too, revert it first."),
     REWRITTEN: DELETE,
     MOVED: DELETE,
-    PARTLY_BACK: "Skip these rows, and recount their numbers after the repair.",
+    PARTLY_BACK: Remedy("Recount their numbers after the repair.", "Skip these rows until then."),
     REUSED_KEY: TRUST,
     PARENT_REUSED: TRUST,
-    VIOLATION: "Change the constraint, or skip these rows.",
-    TAKEN: "Skip these rows if they are already back. Otherwise, first give the other row another value.",
-    PARENT_SKIPPED: "Repair the parent too, with its conflict resolved, or skip these rows.",
-    PARENT_MISSING: "Select the parent too, or skip these rows.",
-    REFERRED_TO: "Select or delete the referring rows too, or skip these rows.",
+    VIOLATION: Remedy("Change the constraint."),
+    TAKEN: Remedy(
+        "The samples show the other row. Change, move or delete it in the application, and preview again.",
+        "Skip these rows if they are already back.",
+    ),
+    PARENT_SKIPPED: Remedy("Resolve the parent's conflict first."),
+    PARENT_MISSING: Remedy("Select the parent too."),
+    REFERRED_TO: Remedy("Select or delete the referring rows too."),
 }
 # The field of `Policy` that resolves a conflict.
 CHOICES = {REUSED_KEY: "trust_keys", PARENT_REUSED: "trust_keys", EDITED_AND_DELETED: "discard_edits"}

@@ -51,7 +51,7 @@ def same_repairs(row: RestoreJob) -> QuerySet[RestoreJob]:
 
 def reverted_transactions(server: PitrServer) -> dict[str, str]:
     """Return the ID of the job that has reverted each of a server's transactions, wholly or in part."""
-    found = {}
+    found: dict[str, str] = {}
     for job in _repairs(Q(recovery__server_id=str(server.pk))):
         repair = job.repair or {}
         if _is_in_effect(job) and RepairReport.from_dict(repair["result"]).has_changes:

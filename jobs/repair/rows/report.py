@@ -9,6 +9,7 @@ from itertools import chain
 from typing import Any
 
 from jobs.repair.rows import reasons
+from jobs.repair.rows.nearby import Nearby
 from jobs.runtime.interface import FailedAtTarget
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
 
@@ -16,6 +17,7 @@ MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
 MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
 MAX_TABLES_SHOWN = 10
 KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
+IN_THE_WAY = 'it has the value of a returning row in "{}"'  # as a sample's `conflict`
 STOP_WRITERS = (
     "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
     "take the keys of the rows that should come back."
@@ -106,12 +108,6 @@ class Conflict:
         return self.template in reasons.MIXED_TEMPLATES
 
     @property
-    def remedy(self) -> str:
-        if self.columns:
-            return reasons.KEEP
-        return reasons.REMEDIES.get(self.template, reasons.CORRECT)
-
-    @property
     def choices(self) -> list[str]:
         """The fields of `Policy` that can resolve the conflict, besides skipping it."""
         if self.template in reasons.CHOICES:
@@ -132,27 +128,6 @@ class Unselected:
     since: str
     until: str
     columns: list[str]
-
-    def __str__(self) -> str:
-        rows = pluralize(self.rows, "row")
-        text = f"Transactions that are not selected also {self.kind} {rows} of {self.table} around that time"
-        return f"{text}, possibly only in other columns." if self.columns else f"{text}."
-
-    @property
-    def history_label(self) -> str:
-        """A phrase for the history's result, which also includes the selected changes."""
-        return "all updates of the same columns" if self.columns else f"all {self.kind} rows"
-
-    @property
-    def history_options(self) -> list[tuple[str, str]]:
-        columns = [("column", name) for name in self.columns]
-        return [
-            ("table", self.table),
-            ("only", self.kind),
-            *columns,
-            ("since", self.since),
-            ("until", self.until),
-        ]
 
 
 @dataclass(frozen=True)
@@ -195,11 +170,13 @@ class RepairReport:
     `counters` are the numeric columns in conflict, as SCHEMA.TABLE.COLUMN. `left_out` are the tables with
     changes that are not selected, and `referring` has patterns of other tables that refer to returning rows.
     `skipped_kept` counts the rows in `skipped`. `edited_columns` has, by table, the columns that
-    `Policy.discard_edits` would have to name for all deleted rows to come back.
+    `Policy.discard_edits` would have to name for all deleted rows to come back. `change_times` has, by table,
+    the columns in conflict that only record when a row was last changed. Other rows may depend on those in
+    conflict in the tables that are `needed`. In the `doubted` ones, new rows may have taken old keys.
 
-    Only a preview has `groups`, `parts` and `sequence_statements`. A part has a table's deleted rows, its
-    inserted rows, or the updates of one column. Unlike groups, parts are listed even if `Policy.groups`
-    leaves them out.
+    Only a preview has `groups`, `parts`, `nearby` and `sequence_statements`. A part has a table's deleted
+    rows, its inserted rows, or the updates of one column. Unlike groups, parts are listed even if
+    `Policy.groups` leaves them out.
 
     Only `samples`, `common_values`, `notes` and `skipped` contain row values.
     """
@@ -221,6 +198,10 @@ class RepairReport:
     skipped_kept: int = 0
     edited_columns: dict[str, list[str]] = field(default_factory=dict)
     unselected: list[Unselected] = field(default_factory=list)
+    nearby: Nearby = field(default_factory=Nearby)
+    change_times: dict[str, list[str]] = field(default_factory=dict)
+    needed: list[str] = field(default_factory=list)
+    doubted: list[str] = field(default_factory=list)
 
     @property
     def has_changes(self) -> bool:
@@ -284,6 +265,10 @@ class RepairReport:
             "skipped_kept": self.skipped_kept,
             "edited_columns": self.edited_columns,
             "unselected": [asdict(one) for one in self.unselected],
+            "nearby": asdict(self.nearby),
+            "change_times": self.change_times,
+            "needed": self.needed,
+            "doubted": self.doubted,
         }
 
     @classmethod
@@ -303,6 +288,10 @@ class RepairReport:
             skipped_kept=values.get("skipped_kept", 0),
             edited_columns=values.get("edited_columns", {}),
             unselected=[Unselected(**one) for one in values.get("unselected", [])],
+            nearby=Nearby.from_dict(values.get("nearby", {})),
+            change_times=values.get("change_times", {}),
+            needed=values.get("needed", []),
+            doubted=values.get("doubted", []),
         )
 
 

@@ -139,6 +139,7 @@ class LoggedChange(NamedTuple):
     file: int
     old: bytes | None
     new: bytes | None
+    xid: int
 
 
 def changes_in(
@@ -148,10 +149,10 @@ def changes_in(
     with HeapReader(folder, major) as reader:
         for batch in batches:
             with parsing(batch):
-                for lsn, start, length, _, kind, file in batch.records:
+                for lsn, start, length, xid, kind, file in batch.records:
                     if kind in CHECKPOINTS:
                         reader.checkpoint(read_checkpoint(batch.data[start : start + length], major).redo)
                     elif file in files:
                         changes = reader.read(lsn, kind, file, batch.data[start : start + length])
                         for position, (old, new, _) in enumerate(changes, lsn):
-                            yield LoggedChange(position, file, old, new)
+                            yield LoggedChange(position, file, old, new, xid)

@@ -1,0 +1,194 @@
+"""Reading the commits around the selected ones, and putting them into lines for a preview."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Generator, Iterator
+from contextlib import closing
+from datetime import datetime, timedelta
+
+from jobs.pitr.recovery.latest import wait_until_stored
+from jobs.pitr.recovery.route_records import find_start
+from jobs.pitr.transactions.naming import Namer, user_changes
+from jobs.pitr.transactions.runs import TransactionRun
+from jobs.pitr.transactions.scan import read_batches, scan_starts, span_of
+from jobs.pitr.transactions.summary import Transaction
+from jobs.pitr.windows import Run, chains_of
+from jobs.repair.from_transaction.nearby.related_rows import KeyReader, Write, find_relations, key_readers
+from jobs.repair.from_transaction.selected import Selected
+from jobs.repair.rows.links import read_links
+from jobs.repair.rows.nearby import MARGIN_SECONDS, Nearby, NearbyLine, Relation
+from jobs.repair.rows.repeats import reverted_transactions
+from jobs.runtime.control import JobControl
+from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.wal import control_records as records
+from pgbr.postgres.wal.commits import CommitReader
+from pgbr.postgres.wal.heap import changes_in
+from pgbr.postgres.wal.lsn import segment_start
+from pgbr.postgres.wal.row_counts import RowChanges
+from pgbr.postgres.wal.walker import Batch, file_key, parsing
+
+MARGIN = timedelta(seconds=MARGIN_SECONDS)
+MAX_COMMITS = 50_000
+MAX_ROWS = 200_000
+MAX_ROWS_EACH = 20_000  # of one transaction
+MAX_RELATED = 5000
+MAX_SINGLE_LINES = 5  # More related transactions share a line if they did the same.
+MAX_OTHERS = 20
+
+
+class NearbyReader:
+    """`live` is the database in which the transactions ran."""
+
+    def __init__(self, selected: Selected, live: Conninfo, control: JobControl) -> None:
+        self._selected = selected
+        self._live = live
+        self._control = control
+        self._target = selected.routes["new"].target
+        self._server = self._target.server
+        self._major = self._server.major or 0
+        self._times = sorted(commit.time for commit in selected.commits)
+        self._own = {commit.stop.lsn for commit in selected.commits}
+        self._database_oid = max(int(file.partition("/")[0]) for file in selected.files)
+        self._is_complete = True
+
+    def read(self) -> Nearby:
+        """Raise as `read_commits` does."""
+        until = self._times[-1] + MARGIN
+        if not self._server.caught_up_at or self._server.caught_up_at < until:
+            wait_until_stored(self._server, is_running=False)
+        last = self._selected.commits[-1].transaction
+        for chain in chains_of(self._server):
+            run = chain.run
+            span = span_of(self._server, run, self._times[0] - MARGIN, until)
+            if span and chain.window and run.timeline == last.timeline and last.commit_lsn in range(*span):
+                commits = [one for one in self._commits(run, *span) if one.time > chain.window.start]
+                return self._lines(run, commits, self._relations(run, commits, span[1]))
+        return Nearby(complete=False)
+
+    def _distance(self, time: datetime) -> timedelta:
+        """Return the time to the nearest selected commit."""
+        place = bisect_left(self._times, time)
+        return min(abs(time - other) for other in self._times[max(place - 1, 0) : place + 1])
+
+    def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
+        return closing(read_batches(self._server, run.timeline, start, end, self._target.keys, self._control))
+
+    def _commits(self, run: Run, start: int, end: int) -> list[RowChanges]:
+        """Return the commits within the margin, including the selected ones."""
+        reader = CommitReader(None, run.timeline, self._major)
+        found = []
+        with self._batches(run, scan_starts(self._server, run, start)[0], end) as batches:
+            for batch in batches:
+                for commit in user_changes(reader.read(self._without_distant(batch))):
+                    if commit.database_oid == self._database_oid and self._distance(commit.time) <= MARGIN:
+                        found.append(commit)
+                if len(found) > MAX_COMMITS:
+                    self._is_complete = False
+                    break
+        return found
+
+    def _without_distant(self, batch: Batch) -> Batch:
+        """Leave out the rows of transactions that end outside the margin, because counting them is slow."""
+        distant = set()
+        with parsing(batch):
+            for _, start, length, xid, kind, _ in batch.records:
+                if kind in records.ENDINGS:
+                    ending = records.read_ending(batch.data[start : start + length], xid, kind, self._major)
+                    if self._distance(ending.time) > MARGIN:
+                        distant.update(ending.xids)
+        kept = [
+            header for header in batch.records if header[3] not in distant or header[4] in records.ENDINGS
+        ]
+        return Batch(batch.data, kept)
+
+    def _relations(self, run: Run, commits: list[RowChanges], end: int) -> dict[int, Relation]:
+        own_files: set[int] = set()
+        other_files: set[int] = set()
+        for commit in commits:
+            if commit.lsn in self._own:
+                own_files.update(commit.files)
+            else:
+                other_files.update(file for file, rows in commit.files.items() if rows.keys() != {"inserted"})
+        if not other_files:
+            return {}
+        with (
+            self._live.connect(self._selected.folder, "pgbr repair") as session,
+            read_only_transaction(session),
+        ):
+            readers = key_readers(session, read_links(session), own_files, other_files)
+        if not readers:
+            return {}
+        return find_relations(list(self._writes(run, commits, end, readers)), self._own)
+
+    def _writes(
+        self, run: Run, commits: list[RowChanges], end: int, readers: dict[int, KeyReader]
+    ) -> Iterator[Write]:
+        """Yield the updates and deletes, and the inserts of the selected transactions."""
+        route = self._selected.routes["old"]
+        folder = self._selected.folder
+        first_lsn = max(commits[0].lsn, route.plan.base.end_lsn)
+        redo = find_start(route, first_lsn, folder, self._control, commits[0].xids[0])
+        start = segment_start(max(redo, run.start_lsn + route.segment_bytes - 1), route.segment_bytes)
+        by_file = {file_key(self._database_oid, filenode): reader for filenode, reader in readers.items()}
+        by_xid = {}
+        for commit in commits:
+            by_xid.update(dict.fromkeys(commit.xids, commit.lsn))
+        counts = Counter[int]()
+        total = 0
+        with self._batches(run, start, end) as batches:
+            for change in changes_in(batches, by_file, folder, self._major):
+                lsn = by_xid.get(change.xid, 0)
+                row = change.old or (change.new if lsn in self._own else None)
+                if not (lsn and row):
+                    continue
+                if counts[lsn] >= MAX_ROWS_EACH or total >= MAX_ROWS:
+                    self._is_complete = False
+                elif write := by_file[change.file].read(lsn, row, is_delete=change.new == b""):
+                    counts[lsn] += 1
+                    total += 1
+                    yield write
+
+    def _lines(self, run: Run, commits: list[RowChanges], relations: dict[int, Relation]) -> Nearby:
+        namer = Namer(self._server, self._database_oid)
+        reverted = reverted_transactions(self._server)
+        related: list[tuple[Relation, Transaction]] = []
+        others: list[NearbyLine] = []
+        unlisted = 0
+        for commit in sorted(commits, key=lambda one: self._distance(one.time)):
+            if commit.lsn in self._own or not commit.files:
+                continue
+            relation = relations.get(commit.lsn) if len(related) < MAX_RELATED else None
+            if relation is None and len(others) >= MAX_OTHERS:
+                unlisted += 1
+                continue
+            transaction = namer.describe(run.timeline, commit)
+            if transaction.by_pgbr or not transaction.tables or str(transaction.id) in reverted:
+                continue
+            if relation:
+                related.append((relation, transaction))
+            else:
+                others.append(_line([transaction], None))
+        is_complete = self._is_complete and len(related) < MAX_RELATED
+        return Nearby(_related_lines(related), others, unlisted, is_complete)
+
+
+def _related_lines(related: list[tuple[Relation, Transaction]]) -> list[NearbyLine]:
+    """Return the lines with the closest relations first."""
+    lines = []
+    for relation in Relation:
+        transactions = [transaction for its_relation, transaction in related if its_relation is relation]
+        groups: dict[object, list[Transaction]] = defaultdict(list)
+        for one in sorted(transactions, key=lambda one: one.id.commit_lsn):
+            shape = frozenset((table.name, bool(table.deleted), bool(table.updated)) for table in one.tables)
+            groups[shape if len(transactions) > MAX_SINGLE_LINES else one.id].append(one)
+        lines += [_line(group, relation) for group in groups.values()]
+    return lines
+
+
+def _line(transactions: list[Transaction], relation: Relation | None) -> NearbyLine:
+    total = TransactionRun(transactions).total()
+    ids = [str(one.id) for one in transactions]
+    return NearbyLine(ids, total.time.isoformat(), total.summary, total.as_dict()["tables"], relation)

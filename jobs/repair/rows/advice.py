@@ -1,0 +1,107 @@
+"""The advice for a report's conflicts, which pages, commands and errors all present.
+
+It proposes only options that lose nothing. Adjusting a counter and trusting keys are the user's decisions.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from jobs.repair.rows import reasons
+from jobs.repair.rows.report import Conflict, RepairReport
+from pgbr.util.text import format_names
+
+KEEP_ADVICE = "To revert those rows except for such a column, use `--keep-column`."
+ADJUST_ADVICE = (
+    "If a number is a total that later writes added to, take back only the mistake's difference with "
+    "`--adjust-column {}`. If it was corrected or set on purpose, keep it."
+)
+SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
+ONLY_DELETES = "Do not skip the conflicts: the repair would delete rows, and bring nothing back."
+LEAVES_OUT = "Do not skip the conflicts: other rows may depend on those of {} that would be left out."
+KEEP_TIME = "Keep the later value of {}, which only records when the row was last changed."
+# These conflicts keep a row that the mistake inserted, so nothing was to come back for them.
+OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.REFERRED_TO)
+
+
+@dataclass(frozen=True)
+class Advice:
+    report: RepairReport
+
+    @property
+    def keep_columns(self) -> list[str]:
+        """The columns whose later values it proposes to keep."""
+        names: set[str] = set()
+        for conflict in self.report.conflicts:
+            names.update(self.change_times(conflict))
+        return sorted(names)
+
+    @property
+    def remaining(self) -> list[Conflict]:
+        """The conflicts that `keep_columns` does not resolve."""
+        return [one for one in self.report.conflicts if not self._is_resolved(one)]
+
+    @property
+    def against_skipping(self) -> str:
+        """Why skipping the conflicts would do harm, or ""."""
+        report = self.report
+        restores = any(table.inserted or table.updated or table.added_columns for table in report.tables)
+        deletes = any(table.deleted for table in report.tables)
+        if deletes and not restores and any(one.template not in OF_INSERTS for one in report.conflicts):
+            return ONLY_DELETES
+        if report.needed:
+            return LEAVES_OUT.format(format_names(report.needed))
+        return ""
+
+    @property
+    def options(self) -> str:
+        """The options to add to the command that applies the preview. They may only preview it again."""
+        words = []
+        for name in self.keep_columns:
+            words += ["--keep-column", name]
+        if self.can_apply and self.remaining:
+            words.append("--skip-conflicts")
+        elif not self.can_apply:
+            words.append("--preview")
+        return shlex.join(words)
+
+    @property
+    def can_apply(self) -> bool:
+        """Keeping columns changes what skipping would do, so the two together need another preview."""
+        return not self.remaining or not (self.keep_columns or self.against_skipping)
+
+    def change_times(self, conflict: Conflict) -> list[str]:
+        return [name for name in conflict.columns if name in self.report.change_times.get(conflict.table, ())]
+
+    def remedy(self, conflict: Conflict) -> str:
+        if self._is_resolved(conflict):
+            return KEEP_TIME.format(format_names(conflict.columns))
+        remedy = (
+            reasons.KEEP if conflict.columns else reasons.REMEDIES.get(conflict.template, reasons.CORRECT)
+        )
+        if self.against_skipping:
+            return remedy.resolving
+        return f"{remedy.resolving} {remedy.skipping}".strip()
+
+    def sentences(self) -> Iterator[str]:
+        """Yield the advice for a repair that the conflicts have stopped."""
+        report = self.report
+        for name in self.keep_columns:
+            option = f"`--keep-column {shlex.quote(name)}`"
+            yield f"The column {name} only records when a row was last changed, so use {option}."
+        if report.counters:
+            yield ADJUST_ADVICE.format(shlex.quote(report.counters[0]))
+        if report.edited_columns:
+            yield f"To bring deleted rows back without their edits, use `{report.discard_options}`."
+        if any(conflict.columns for conflict in self.remaining):
+            yield KEEP_ADVICE
+        if self.against_skipping:
+            yield self.against_skipping
+            yield from dict.fromkeys(self.remedy(one) for one in self.remaining if not one.columns)
+        elif self.remaining:
+            yield SKIP_ADVICE if report.has_changes else "No other row needs a change."
+
+    def _is_resolved(self, conflict: Conflict) -> bool:
+        return bool(conflict.columns) and self.change_times(conflict) == conflict.columns

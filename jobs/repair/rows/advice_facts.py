@@ -1,0 +1,116 @@
+"""What `advice` needs to know about the columns and the rows in conflict."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Sequence
+
+from jobs.repair.rows import catalog, reasons
+from jobs.repair.rows.catalog import LiveColumn, Reference
+from jobs.repair.rows.column_names import name_pattern
+from jobs.repair.rows.column_types import is_number
+from jobs.repair.rows.conflicts import rows_in_the_way
+from jobs.repair.rows.counters import changed_counters
+from jobs.repair.rows.links import read_links
+from jobs.repair.rows.report import IN_THE_WAY, MAX_SAMPLES, RepairReport, Sample
+from jobs.repair.rows.staging import Staged, has_rows
+from jobs.repair.rows.summary import decode_values, sample_values
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+# Such as updated_at, lastModified and write_date, but not password_changed_at.
+CHANGE_TIME = re.compile(
+    r"((date|time|last|row|sys)_?)*(updated?|modified|modification|changed|edited|write|mtime)"
+    r"(_?(at|on|date|time|timestamp|ts|unix|epoch|ms|utc|gmt))*",
+    re.IGNORECASE,
+)
+TIME_NAME = re.compile(r".*(_at|At|_ts|[Uu]nix|[Ee]poch|[Tt]imestamp)(_?ms)?")
+NEAR_SECONDS = 5 * 365 * 86400
+MAX_PATHS = 100
+
+
+def add_column_facts(
+    session: Session,
+    staged: Staged,
+    references: Sequence[Reference],
+    report: RepairReport,
+    *,
+    can_adjust: bool,
+) -> None:
+    """Fill `report.change_times` and `report.counters` for one table."""
+    table = staged.live.name
+    clashing: set[str] = set()
+    for conflict in report.conflicts:
+        if conflict.table == table:
+            clashing.update(conflict.columns)
+    counters = changed_counters(staged, references) if can_adjust else []
+    for column in staged.stored:
+        if column.name not in clashing or column.name in staged.adjusted:
+            continue
+        if not _holds_time(session, staged, column):
+            if column.name in counters:
+                report.counters.append(name_pattern(*staged.live.table.key, column.name))
+        elif CHANGE_TIME.fullmatch(column.name):
+            report.change_times.setdefault(table, []).append(column.name)
+
+
+def _holds_time(session: Session, staged: Staged, column: LiveColumn) -> bool:
+    """A number does if its name says so, or if it is about now in seconds or their fractions since 1970."""
+    if not is_number(column.base_type):
+        return column.base_type.startswith("timestamp") or column.base_type == "date"
+    if TIME_NAME.fullmatch(column.name):
+        return True
+    name = quote_identifier(column.name)
+    ((lowest,),) = session.execute(f"SELECT min({name}) FROM {staged.plan} WHERE {name} <> 0")
+    units = (1, 10**3, 10**6, 10**9)
+    return any(abs(float(lowest or 0) / unit - time.time()) < NEAR_SECONDS for unit in units)
+
+
+def needed_tables(session: Session, tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:
+    """Yield the tables with a row that cannot come back, and to which other rows of the repair refer."""
+    if not report.conflicts:
+        return
+    by_oid = {staged.live.table.oid: staged for staged in tables}
+    references = read_links(session).references
+    for staged, counts in zip(tables, report.tables, strict=True):
+        if not counts.conflicts:
+            continue
+        pairs = list(_pairs_by_path(staged))
+        for child, parent in references:
+            if parent.table == staged.live.table.oid and child.table in by_oid:
+                values = f"{catalog.as_text('c', child.columns)} = {catalog.as_text('p', parent.columns)}"
+                pairs.append(f"""{staged.plan} p JOIN {by_oid[child.table].plan} c ON {values}
+                    WHERE p.pgbr_conflict IS NOT NULL AND p.pgbr_action = 'insert'
+                    AND c.pgbr_action IN ('insert', 'update')""")
+        if any(has_rows(session, rows) for rows in pairs):
+            yield staged.live.name
+
+
+def _pairs_by_path(staged: Staged) -> Iterator[str]:
+    """Yield the joins of skipped rows with those whose path starts with theirs, as in a tree of pages."""
+    skipped = f"""(SELECT * FROM {staged.plan} WHERE pgbr_conflict IS NOT NULL AND pgbr_columns IS NULL
+        AND pgbr_action <> 'delete' LIMIT {MAX_PATHS})"""
+    for column in staged.stored:
+        if "path" in column.name.lower() or column.base_type.endswith("ltree"):
+            path = f'{quote_identifier(column.name)}::text COLLATE "C"'
+            yield f"""{skipped} p JOIN {staged.plan} c ON starts_with(c.{path}, p.{path})
+                WHERE p.{path} NOT IN ('', c.{path}) AND c.pgbr_action IN ('insert', 'update')"""
+
+
+def samples_in_the_way(session: Session, staged: Staged, report: RepairReport) -> Iterator[Sample]:
+    """Yield the live rows that have a unique value of a returning one. Its sample shows a taken key."""
+    live = staged.live
+    taken = {
+        one.reason for one in report.conflicts if one.table == live.name and one.template == reasons.TAKEN
+    }
+    for index in catalog.unique_indexes(session, live.table) if taken else ():
+        if reasons.TAKEN.format(index.name) not in taken or index == live.identity:
+            continue
+        query = f"""SELECT {sample_values("r", staged.names)} FROM {staged.rows} r
+            WHERE (pgbr_leaf, pgbr_tid) IN ({rows_in_the_way(staged, index)} LIMIT {MAX_SAMPLES})"""
+        for (values,) in session.execute(query):
+            reason = IN_THE_WAY.format(index.name)
+            yield Sample(live.name, "none", staged.names, None, decode_values(values), live.key, [], reason)

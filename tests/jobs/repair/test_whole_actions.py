@@ -1,0 +1,141 @@
+"""A preview offers the other transactions of an action, and advice that does no harm."""
+
+import html
+import re
+import shlex
+
+import pytest
+from django.urls import reverse
+
+from jobs.repair.from_transaction.nearby import listing
+from tests.dashboard.management.conftest import call as call
+from tests.dashboard.pages.conftest import browser
+from tests.jobs.pitr.recovering import complete_queued
+from tests.jobs.repair.commands import each
+from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.ordering import source as source
+
+pytestmark = pytest.mark.slow
+
+FORGE = """
+CREATE TABLE "user" (id bigint PRIMARY KEY, name text, is_active bool);
+CREATE TABLE team_user (id bigint PRIMARY KEY, uid int, seen int DEFAULT 0);
+INSERT INTO "user" SELECT n, 'user ' || n, true FROM generate_series(1, 100) n;
+INSERT INTO team_user SELECT 101 - n, n FROM generate_series(1, 100) n
+"""
+SHOP = """
+CREATE TABLE accounts (id int PRIMARY KEY);
+CREATE TABLE orders (code text PRIMARY KEY, buyer bigint REFERENCES accounts);
+CREATE TABLE items (id int PRIMARY KEY, part_of text REFERENCES orders);
+INSERT INTO accounts SELECT generate_series(1, 100);
+INSERT INTO orders SELECT 'o' || id, id FROM accounts; INSERT INTO items SELECT buyer, code FROM orders
+"""
+ISSUES = """
+CREATE TABLE issue (id int PRIMARY KEY, content text, comments int, updated_unix bigint, seen bigint);
+CREATE TABLE content_history (id int PRIMARY KEY, content text);
+INSERT INTO issue VALUES (1, 'old', 0, extract(epoch FROM now()), extract(epoch FROM now()) * 1000)
+"""
+PAGES = """
+CREATE TABLE page (id int PRIMARY KEY, path text UNIQUE, title text);
+INSERT INTO page VALUES (1, '01', 'Home'), (2, '0101', 'Section'), (3, '010101', 'Child'), (4, '0102', 'Leaf')
+"""
+
+
+@pytest.fixture(autouse=True)
+def margin_for_a_slow_machine(monkeypatch):
+    monkeypatch.setattr(listing, "MARGIN", listing.MARGIN * 20)
+
+
+def page_of(repairs, job):
+    return html.unescape(browser(repairs.shop.user).get(job.kind.url(job.pk)).text)
+
+
+def printed(repairs, job):
+    return repairs.call("wait_job", str(job.id)).out
+
+
+def follow(repairs, text, after):
+    """Run the repair command that a text prints after some words."""
+    words = shlex.split(re.search(rf"{after} `[^`]*? repair ([^`]*)`", text)[1])
+    said = repairs.call("enqueue_repair", *words, "--yes")
+    assert said.code == 0, said.err
+    return complete_queued()
+
+
+def test_one_click_adds_the_other_transactions_of_a_purge_and_no_unrelated_one(repairs):
+    shop = repairs.start(FORGE)
+    purge = [shop.commit('UPDATE "user" SET is_active = false WHERE id = 7')]
+    purge.append(shop.commit("DELETE FROM team_user WHERE uid = 7"))
+    with shop.connect(autocommit=True) as conn:
+        for number in range(51, 101):
+            conn.execute("UPDATE team_user SET seen = 1 WHERE uid = %s", [number])
+    preview = repairs.repair(*each(shop.commit('DELETE FROM "user" WHERE id = 7')), "--preview")
+
+    page = page_of(repairs, preview)
+    assert "is exact" not in page
+    assert "Only the database is repaired" in page
+    assert "50 other transactions" in page
+    assert page.count('name="add"') == 3 + listing.MAX_OTHERS
+    assert [table["name"] for table in preview.repair["result"]["tables"]] == ["public.user"]
+    ids = re.search(r'value="([^"]*)"[^>]*>Add these 2 transactions', page)[1]
+    assert ids.split(",") == list(map(str, purge))
+    browser(shop.user).post(reverse("repair-apply", args=[preview.pk]), {"add": ids})
+    repairs.repair("--apply", complete_queued().id)
+    assert shop.run('SELECT is_active FROM "user" u JOIN team_user ON uid = u.id WHERE u.id = 7') == [True]
+    assert shop.run("SELECT sum(seen) FROM team_user") == [50]
+
+
+def test_the_printed_command_adds_the_children_and_grandchildren_of_a_script(repairs):
+    shop = repairs.start(SHOP)
+    accounts = []
+    for number in range(1, 8):
+        shop.run(f"DELETE FROM items WHERE id = {number}")
+        shop.run(f"DELETE FROM items WHERE id = {101 - number}")  # intended
+        shop.run(f"DELETE FROM orders WHERE buyer = {number}")
+        accounts.append(shop.commit(f"DELETE FROM accounts WHERE id = {number}"))
+    text = printed(repairs, repairs.repair(*each(*accounts), "--preview"))
+    assert "deleted 7 rows from items" in text
+    repairs.repair("--apply", follow(repairs, text, "add them with").id)
+    assert shop.run("SELECT id FROM items ORDER BY id") == list(range(1, 94))
+
+
+def test_the_advice_keeps_the_time_of_the_last_change_and_restores_the_text(repairs):
+    shop = repairs.start(ISSUES)
+    mistake = shop.commit("""
+        UPDATE issue SET content = 'oops', updated_unix = updated_unix + 1;
+        INSERT INTO content_history VALUES (1, 'old')""")
+    shop.run("UPDATE issue SET comments = 1, updated_unix = updated_unix + 1")
+    assert "--skip-conflicts" not in repairs.attempt(*each(mistake)).error
+    preview = repairs.repair(*each(mistake), "--preview")
+    assert re.search(r'name="keep_columns" value="updated_unix"[^>]* checked', page_of(repairs, preview))
+    text = printed(repairs, preview)
+    assert "--adjust-column" not in text
+    assert "--skip-conflicts" not in text
+    follow(repairs, text, "run")
+    assert shop.run("SELECT content || comments FROM issue") == ["old1"]
+
+
+def test_only_a_counter_is_offered_for_adjusting_and_is_not_ticked(repairs):
+    shop = repairs.start(ISSUES)
+    mistake = shop.commit("UPDATE issue SET comments = 1, seen = seen + 1")
+    shop.run("UPDATE issue SET comments = 2, seen = seen + 1")
+    page = page_of(repairs, repairs.repair(*each(mistake), "--preview"))
+    assert re.findall(r'name="adjust_columns" value="(.*?)"', page) == ["public.issue.comments"]
+    assert not re.search(r'name="(keep|adjust)_columns"[^>]* checked', page)
+
+
+def test_skipping_is_advised_only_for_a_row_that_no_other_depends_on(repairs):
+    shop = repairs.start(PAGES)
+    mistake = shop.commit("DELETE FROM page WHERE id > 1")
+    shop.run("INSERT INTO page VALUES (5, '0101', 'Newcomer')")
+    preview = repairs.repair(*each(mistake), "--preview")
+    text = printed(repairs, preview)
+    for shown in (page_of(repairs, preview), text):
+        assert "Do not skip" in shown
+        assert re.search("in the way.*Newcomer", shown, re.IGNORECASE | re.DOTALL)
+    assert "--skip-conflicts" not in text
+
+    shop.run("UPDATE page SET path = '0102' WHERE id = 5")
+    job = follow(repairs, printed(repairs, follow(repairs, text, "run")), "run")
+    assert shop.run("SELECT id FROM page ORDER BY id") == [1, 2, 3, 5]
+    assert "partly repaired" in page_of(repairs, job).lower()
