@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 from uuid import uuid5
 
+from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
 from jobs.models import LargeTransaction, NotificationTarget, PitrServer, RecoveryPoint
 from jobs.models.notification import EventKind
@@ -30,13 +31,19 @@ def transaction_events(since: datetime, targets: Sequence[NotificationTarget]) -
     new.update(points.values_list("server_id", "timeline", "stop_lsn"))
     events = []
     for server in PitrServer.objects.filter(pk__in={server_id for server_id, _, _ in new}):
-        for incident in reversed(find_incidents([server])):
-            if incident.position in new and not incident.is_routine:
-                events.append(_event(server, incident))
+        for incident in reversed(in_bursts(find_incidents([server]))):
+            # A burst is reported as soon as one of its transactions would be. The later ones add no event.
+            first = next(filter(_is_alarming, incident.members), incident)
+            if first.position in new and not (incident.is_routine or incident.is_dismissed):
+                events.append(_event(server, first, incident))
     return events
 
 
-def _event(server: PitrServer, incident: Incident) -> Event:
+def _is_alarming(incident: Incident) -> bool:
+    return incident.transaction is None or incident.transaction.changed_most
+
+
+def _event(server: PitrServer, incident: Incident, burst: Incident) -> Event:
     if incident.transaction:
         database_oid = incident.transaction.database_oid
         title, lines = _describe_rows(incident.transaction)
@@ -48,6 +55,10 @@ def _event(server: PitrServer, incident: Incident) -> Event:
             lines.insert(0, f"It also {incident.row_changes.transaction.summary}.")
         remedy = f"recover from before the recovery point {incident.id}"
     advice = f"If this was a mistake, {remedy} of the server {server.name}."
+    if len(burst.members) > 1:
+        lines = [str(member) for member in burst.members]
+    if incident.changes_tables:
+        advice += " Its alarm on the Overview includes the other transactions of the same burst."
     message = Message(
         title=title,
         detail="\n".join([*first_of(lines, MAX_TABLES), advice]),

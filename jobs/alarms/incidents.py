@@ -28,6 +28,15 @@ from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import join_first
 
 MAX_JOBS = 200
+POINT_COLUMNS = (
+    "server_id",
+    "time",
+    "timeline",
+    "database_oid",
+    "database_name",
+    "streamed_at",
+    "dismissed_at",
+)
 NAMED_TABLES = 3  # for each kind of statement
 STOP_WRITERS_FIRST = (
     "If a table was emptied or created again by mistake, first stop the applications that write to it. "
@@ -42,7 +51,8 @@ class Incident:
     `restored_at` is when a job brought back data from before it. `points` are its drops, then its
     truncations. If it has those and also changed many rows, `row_changes` is that part of the incident.
     `drops_table` says that the `transaction` also dropped a table, even if that was since brought back.
-    `is_repeat` says that a newer incident is like it, so short lists prefer others.
+    `is_repeat` says that a newer incident is like it, so short lists prefer others. It `is_dismissed` by a
+    superuser, or because it preceded the enabling of point-in-time recovery.
     """
 
     point: RecoveryPoint
@@ -54,6 +64,7 @@ class Incident:
     row_changes: Incident | None = None
     drops_table: bool = False
     is_repeat: bool = False
+    is_dismissed: bool = False
 
     def __str__(self) -> str:
         if self.transaction:
@@ -92,8 +103,27 @@ class Incident:
         return any(point.relation_oid for point in self.points)
 
     @property
+    def changes_tables(self) -> bool:
+        """Whether it dropped, truncated or altered a table."""
+        return self.may_reuse_keys or bool(self.transaction and self.transaction.altered_tables)
+
+    @property
+    def members(self) -> list[Incident]:
+        """One incident for each of its transactions, oldest first."""
+        return [self]
+
+    @property
     def parts(self) -> list[Incident]:
-        return [self, self.row_changes] if self.row_changes else [self]
+        found = []
+        for member in self.members:
+            found += [member, member.row_changes] if member.row_changes else [member]
+        return found
+
+    def has_id(self, text: str) -> bool:
+        """Return whether one of its transactions or recovery points has this ID."""
+        return any(part.id == text for part in self.parts) or any(
+            one.public_id == text for one in self.points
+        )
 
     @cached_property
     def footprint(self) -> Footprint:
@@ -108,7 +138,7 @@ class Incident:
 
     @property
     def is_open(self) -> bool:
-        return not (self.restored_at or self.is_routine)
+        return not (self.restored_at or self.is_routine or self.is_dismissed)
 
 
 def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> list[Incident]:
@@ -121,6 +151,7 @@ def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> li
     if found:
         _mark_restored(found, servers)
         _mark_routine(found, servers)
+        _mark_dismissed(found, servers)
     found = sorted(_merged(found), key=lambda each: each.time, reverse=True)
     _mark_repeats(found)
     return found
@@ -210,7 +241,7 @@ def _transactions(servers: Sequence[PitrServer], wanted: Q) -> Iterator[Incident
         found = Transaction.from_row(row)
         tables = [(each.schema, each.table) for each in found.dropped_columns]
         tables += [(each.schema, each.table) for each in found.tables if each.updated or each.deleted]
-        shared = {name: getattr(row, name) for name in ("server_id", "time", "timeline", "database_name")}
+        shared = {name: getattr(row, name) for name in POINT_COLUMNS}
         yield Incident(RecoveryPoint(stop_lsn=row.commit_lsn, **shared), list(dict.fromkeys(tables)), found)
 
 
@@ -288,10 +319,20 @@ def _mark_routine(incidents: list[Incident], servers: Sequence[PitrServer]) -> N
         each.is_routine = each.footprint in routine
 
 
+def _mark_dismissed(incidents: list[Incident], servers: Sequence[PitrServer]) -> None:
+    """Streaming starts at an earlier checkpoint, so it also sees changes from before it was enabled."""
+    enabled_at = {server.pk: server.enabled_at for server in servers}
+    for each in incidents:
+        start = enabled_at[each.point.server_id]
+        streamed_at = each.point.streamed_at
+        is_earlier = bool(start and streamed_at and each.time < start <= streamed_at)
+        each.is_dismissed = is_earlier or each.point.dismissed_at is not None
+
+
 def _mark_repeats(newest_first: list[Incident]) -> None:
     distinct: dict[object, list[Footprint]] = defaultdict(list)
     for each in newest_first:
-        if each.restored_at:
+        if each.restored_at or each.is_dismissed:
             continue
         shapes = tuple(part.footprint.shape for part in each.parts)
         newer = distinct[shapes, each.is_routine]

@@ -1,14 +1,16 @@
-"""Marking a drop or a large change as routine, and taking that back. Both are for superusers, and audited."""
+"""Dismissing an alarm, and adding or removing a rule for routine changes. Superusers do this, audited."""
 
 from __future__ import annotations
 
 from django.contrib.auth.models import User
 from django.db import transaction
+from django.db.models.functions import Now
 
 from jobs.access.audit import record_action
+from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
 from jobs.errors import NotFound, ServiceError
-from jobs.models import PitrServer, RoutineRule
+from jobs.models import LargeTransaction, PitrServer, RecoveryPoint, RoutineRule
 from jobs.pitr.servers import require_superuser
 from pgbr.invocation import command
 
@@ -21,11 +23,11 @@ def rules_of(server: PitrServer) -> list[RoutineRule]:
 def mark_routine(server: PitrServer, change_id: str, *, by: User) -> list[RoutineRule]:
     """Save and return a rule for each table and kind of change of a transaction or a recovery point."""
     require_superuser(by)
-    incident = _find_incident(server, change_id.strip().upper())
+    incident = _find_incident(server, change_id)
     if not incident.can_be_routine:
         raise ServiceError(
             f"The transaction {incident.id} cannot be marked as routine, because it altered a table or its "
-            "row counts are incomplete. Its alarm ends after 24 hours."
+            "row counts are incomplete. You can dismiss its alarm instead."
         )
     rules = []
     for part in incident.parts:
@@ -46,6 +48,19 @@ def mark_routine(server: PitrServer, change_id: str, *, by: User) -> list[Routin
 
 
 @transaction.atomic
+def dismiss_alarm(server: PitrServer, change_id: str, *, by: User) -> Incident:
+    """End the alarm of one incident. A later change of the same kind raises another."""
+    require_superuser(by)
+    incident = _find_incident(server, change_id)
+    same = {"server": server, "timeline": incident.point.timeline}
+    positions = [member.point.stop_lsn for member in incident.members]
+    RecoveryPoint.objects.filter(**same, stop_lsn__in=positions).update(dismissed_at=Now())
+    LargeTransaction.objects.filter(**same, commit_lsn__in=positions).update(dismissed_at=Now())
+    record_action(by, "dismiss alarm", server, change=incident.id)
+    return incident
+
+
+@transaction.atomic
 def remove_rule(server: PitrServer, rule_id: str, *, by: User) -> RoutineRule:
     """Delete a rule and return it, or raise `NotFound`."""
     require_superuser(by)
@@ -58,9 +73,8 @@ def remove_rule(server: PitrServer, rule_id: str, *, by: User) -> RoutineRule:
 
 
 def _find_incident(server: PitrServer, change_id: str) -> Incident:
-    for incident in find_incidents([server]):
-        ids = [part.id for part in incident.parts] + [point.public_id for point in incident.points]
-        if change_id in ids:
+    for incident in in_bursts(find_incidents([server])):
+        if incident.has_id(change_id.strip().upper()):
             return incident
     raise NotFound(
         f"{server.name!r} has no recent drop or large change with this ID. `{command('pitr points')}` and "

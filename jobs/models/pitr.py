@@ -35,6 +35,7 @@ class PitrServer(Owned, Configurable):
     second_storage = models.ForeignKey(Storage, on_delete=models.PROTECT, null=True, related_name="+")
 
     enabled = models.BooleanField(default=True)
+    enabled_at = models.DateTimeField(null=True, help_text="NULL if it was last enabled before 1.4.0.")
     keep_days = models.PositiveIntegerField(default=DEFAULT_KEEP_DAYS)
     # After `keep_days` is lowered, the former value applies until `grace_until`.
     grace_keep_days = models.PositiveIntegerField(null=True)
@@ -345,7 +346,9 @@ class RecoveryPoint(ServerRow):
         default="", db_default="", help_text="The table whose earliest period a dropped partition had."
     )
     xid = models.BigIntegerField(null=True, help_text="The ID of its transaction, if known.")
+    rows = models.BigIntegerField(null=True, help_text="An estimate of the rows that the table lost.")
     streamed_at = models.DateTimeField(null=True, help_text="When streaming found it. NULL if imported.")
+    dismissed_at = models.DateTimeField(null=True, help_text="When a superuser dismissed its alarm.")
 
     class Meta:
         db_table = "pitr_recovery_points"
@@ -398,6 +401,7 @@ class LargeTransaction(ServerRow):
     lost_rows = models.BigIntegerField(help_text="The rows that it updated or deleted.")
     is_drastic = models.BooleanField(help_text="It dropped a column, or changed most of a table.")
     streamed_at = models.DateTimeField(null=True, help_text="When streaming found it. NULL if imported.")
+    dismissed_at = models.DateTimeField(null=True, help_text="When a superuser dismissed its alarm.")
 
     class Meta:
         db_table = "pitr_transactions"

@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 from dashboard.management.base import UserCommand
 from dashboard.management.text import printable
 from jobs.alarms.routine import WITH_INSERTS
-from jobs.alarms.routine_rules import mark_routine, remove_rule, rules_of
+from jobs.alarms.routine_rules import dismiss_alarm, mark_routine, remove_rule, rules_of
 from jobs.models import RoutineRule
 from jobs.pitr.servers import find_server
 
@@ -24,11 +24,19 @@ class Command(UserCommand):
             "--mark", metavar="ID", help="mark changes like this transaction or recovery point as routine"
         )
         action.add_argument("--remove", metavar="RULE", help="remove the rule with this number")
+        action.add_argument("--dismiss", metavar="ID", help="end this change's alarm, without adding a rule")
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         user = self.acting_user(options)
         server = find_server(options["name"], user)
+        if options["dismiss"] is not None:
+            incident = dismiss_alarm(server, options["dismiss"], by=user)
+            if options["json"]:
+                self.print_json({"dismissed": incident.id})
+            else:
+                self.print_line(printable(f"Dismissed: {incident}"))
+            return
         if options["mark"] is not None:
             label, rules = "Saved rule", mark_routine(server, options["mark"], by=user)
         elif options["remove"] is not None:

@@ -46,6 +46,7 @@ VERBS = {
     "recover server": "requested a data directory from",
     "resume incrementals": "resumed the incremental base backups of",
     "dismiss": "dismissed the warning about",
+    "dismiss alarm": "dismissed the alarm of a change on",
     "mark routine": "marked a change as routine on",
     "unmark routine": "removed a routine rule of",
     "run": "ran",

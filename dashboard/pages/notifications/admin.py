@@ -92,6 +92,8 @@ class NotificationForm(TypedModelForm[NotificationTarget]):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._set_subject_choices()
+        if self.instance._state.adding and self.owner.is_superuser:
+            self.initial["kinds"] = [*usual_kinds(), EventKind.MASS_CHANGE.value]
         if self.instance.sealed_address:
             known = format_address(self.instance)
             hidden = "" if self.instance.channel == Channel.EMAIL else "The full URL is hidden. "

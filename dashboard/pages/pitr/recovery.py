@@ -188,7 +188,7 @@ def _linked_values(request: HttpRequest, server: PitrServer, point: RecoveryPoin
         values = initial_for_point(server, point) | (
             {"database": database.pk, "name": ""} if database else {}
         )
-    fields = {"time": "at", **{name: name for name in ("mode", "source_database", "missing_roles")}}
+    fields = {"time": "at", **{name: name for name in ("mode", "tables", "source_database", "missing_roles")}}
     return values | {
         name: sanitize_text(request.GET[key]) for key, name in fields.items() if key in request.GET
     }

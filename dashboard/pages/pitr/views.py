@@ -28,7 +28,7 @@ from dashboard.pages.pitr.transactions import (
     notable_transactions,
     transaction_rows,
 )
-from jobs.alarms.routine_rules import mark_routine, remove_rule, rules_of
+from jobs.alarms.routine_rules import dismiss_alarm, mark_routine, remove_rule, rules_of
 from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, PitrServer, RestoreJob
@@ -173,6 +173,10 @@ def change_routine(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
             rule = remove_rule(server, request.POST["remove"], by=user)
             messages.success(request, f"The rule is removed: {rule}.")
             return redirect("pitr-server", server.pk)
+        if "dismiss" in request.POST:
+            incident = dismiss_alarm(server, request.POST["dismiss"], by=user)
+            messages.success(request, f"The alarm is dismissed: {incident}.")
+            return redirect("admin:index")
         rules = mark_routine(server, request.POST.get("mark", ""), by=user)
     except USER_ERRORS as error:
         return refuse(request, server, error)

@@ -36,6 +36,7 @@ from jobs.pitr.transactions import Transaction, find_transaction
 from jobs.repair.order import recorded_order
 from jobs.repair.rows.policy import CHOICES
 from jobs.repair.source import NOW, OldState, Period, Source, State, Transactions
+from jobs.repair.truncations import first_undone_point
 from jobs.requests.repair import parse_transactions
 from jobs.restore.enqueue import require_dump
 from jobs.runtime.request_limits import inspection_limit
@@ -57,13 +58,15 @@ def read_start(request: HttpRequest) -> Start:
     It has `like` (an earlier job), `backup`, `database`, or `server` with `transaction`, with `before` (a
     recovery point) or with `at` and `source_database`. Any `table`, `column`, `until` ("now" or a backup) and
     `until_at` (a time) are filled in. `server` and `transaction` may be posted instead, because many IDs do
-    not fit in a URL.
+    not fit in a URL. `after` is a recovery that has removed the rows to bring back.
     """
     if "server" in request.POST:
         server = _find_server(request, request.POST.get("server", ""))
         return _of_transactions(request, server, request.POST.getlist("transaction"), {})
     if earlier := requested_row(request, "like", RestoreJob):
         return _like(request, earlier)
+    if recovery := requested_row(request, "after", RestoreJob):
+        return _of_later_rows(request, recovery)
     start = _of_link(request)
     if request.GET.get("until_at"):
         return _with_end(start, State(at=parse_time(sanitize_text(request.GET["until_at"]))))
@@ -76,6 +79,17 @@ def read_start(request: HttpRequest) -> Start:
         raise Http404("There is no such backup.")
     require_dump(later)
     return _with_end(start, State(later))
+
+
+def _of_later_rows(request: HttpRequest, recovery: RestoreJob) -> Start:
+    require_superuser(current_user(request))
+    point = first_undone_point(recovery)
+    if point is None:
+        raise ServiceError(f"Job {recovery.id} is not a recovery to before a drop or a truncation.")
+    initial = _time_values(point.database_name, recovery.started_at)
+    initial["tables"] = "\n".join(recovery.flags.get("tables") or ["*.*"])
+    initial["database"] = recovery.database_id
+    return _with_end(_of_server(point.server, point.database_name, initial), State())
 
 
 def _of_link(request: HttpRequest) -> Start:

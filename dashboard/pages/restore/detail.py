@@ -18,6 +18,7 @@ from dashboard.pages.restore.selected_tables import SelectedObjects, new_table_n
 from dashboard.pages.restore.source import SourceDisplay, describe_restored_scope
 from jobs.drill.summary import describe_comparison
 from jobs.models import BackupJob, PitrServer, RestoreJob, WritingRow
+from jobs.repair.truncations import first_undone_point
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.fingerprint import parse_fingerprint
 from pgbr.postgres.restore.flags import PARALLEL_FORMATS, RestoreFlags
@@ -37,6 +38,7 @@ def restore_context(restore: RestoreJob) -> dict[str, Any]:
         context["schedule_form"] = _schedule_form_url(restore)
     elif recovery and recovery["server"]:
         context["like"] = f"{reverse('pitr-recover', args=[recovery['server'].pk])}?like="
+        context["has_later_rows"] = first_undone_point(restore) is not None
     elif source and restore.kind.writes:
         context["like"] = f"{source.restore}?like="
     if table := new_table_name(restore.flags):

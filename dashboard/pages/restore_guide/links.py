@@ -43,4 +43,7 @@ def form_url(
         return "&".join([url, *(urlencode({"column": each}) for each in proposal.columns)])
     query |= {"before": proposal.point.public_id} if proposal.point else {"time": proposal.time}
     query |= {"source_database": name, "check": 1 if proposal.until else ""}
+    tables = {"tables": "\n".join(proposal.tables)}
+    if proposal.tables and not proposal.point and len(urlencode(tables)) <= MAX_QUERY_CHARS:
+        query |= tables
     return f"{reverse('pitr-recover', args=[server.pk])}?{urlencode(query)}"

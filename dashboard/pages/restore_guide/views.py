@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
@@ -24,10 +25,11 @@ from jobs.errors import ServiceError
 from jobs.models import Database
 from jobs.pitr.servers import name_on_server
 from jobs.requests.guide.advice import advise
-from jobs.requests.guide.proposal import Situation
+from jobs.requests.guide.proposal import Proposal, Situation
 from jobs.requests.guide.replacement import add_replacement
 from jobs.requests.row_history import history_server
 
+MAX_STEPS = 100
 HINTS = {
     Situation.ROWS: "A wrong DELETE or UPDATE, or a dropped column. Later writes are kept.",
     Situation.TABLE: "DROP TABLE or TRUNCATE. Other tables are not changed.",
@@ -101,10 +103,16 @@ def _render_proposals(
     advice = advise(database, situation, by=current_user(request), incident=request.GET.get("incident", ""))
     is_lost = situation == Situation.SERVER
     target = replacement if is_lost else advice.target
-    proposals = [
-        (each, form_url(each, database, advice.server, target, creates_roles=is_lost) if target else "")
-        for each in advice.proposals
-    ]
+
+    def url_of(proposal: Proposal) -> str:
+        return form_url(proposal, database, advice.server, target, creates_roles=is_lost) if target else ""
+
+    proposals = []
+    for each in advice.proposals:
+        steps = []
+        for step in each.steps[:MAX_STEPS]:
+            steps.append((step, url_of(replace(each, point=None, time=step.just_before.isoformat()))))
+        proposals.append((each, url_of(each), steps))
     recommended = advice.recommended
     if advice.server:
         initial = {"source_database": name_on_server(database)}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Collection
 from datetime import datetime
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Any
 from django.utils import timezone
 
 from jobs.models.pitr import CatalogNames, PitrServer
+from jobs.pitr.points.lost_rows import RowCounts
 from jobs.pitr.source.logins import Logins
 from jobs.restore.target_server.names import is_temporary_name
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -98,6 +100,7 @@ class CatalogReader:
     def __init__(self, conninfo: Conninfo, folder: Path, logins: Logins) -> None:
         self.databases: dict[int, DatabaseRow] = {}
         self.lsn = 0  # A database that is missing from `databases` was dropped before this position.
+        self.row_counts: dict[int, RowCounts] = defaultdict(RowCounts)
         self._conninfo = conninfo
         self._folder = folder
         self._logins = logins
@@ -120,6 +123,8 @@ class CatalogReader:
         self.databases, self.lsn = catalog.databases, catalog.lsn
         self._due = {oid: self._due.get(oid, 0.0) for oid, row in self.databases.items() if row.is_readable}
         self._failed_until = {oid: at for oid, at in self._failed_until.items() if oid in self._due}
+        for oid in self.row_counts.keys() - self._due.keys():
+            del self.row_counts[oid]
         # A restore renames its temporary database, whose changes then are the user's.
         is_restoring = any(is_temporary_name(row.name) for row in self.databases.values())
         self._list_due = time.monotonic() + (0 if is_restoring else REFRESH_SECONDS)
@@ -163,6 +168,7 @@ class CatalogReader:
             self._failed_until[database_oid] = time.monotonic() + RETRY_SECONDS
             return None
         self._failed_until.pop(database_oid, None)
+        self.row_counts[database_oid].learn(catalog, is_whole=oids is None)
         if oids is None:
             self._due[database_oid] = time.monotonic() + REFRESH_SECONDS
         return catalog

@@ -135,6 +135,7 @@ class PointFinder:
                     database_name=names.name,
                     schema_name=known.schemas.get(table.schema_oid, ""),
                     table_name=table.name,
+                    rows=self.reader.row_counts[database_oid].lost_by(oid, change.removed_files),
                 )
                 if oid in parents:
                     parent = known.tables[parents[oid]]

@@ -289,7 +289,9 @@ def _prepare(
 ) -> PitrServer:
     """Return the unsaved row of a server that is being enabled."""
     server = resumed or PitrServer(name=name or database.name, user=by)
-    _assign(server, settings.columns() | {"enabled": True, "database": database})
+    _assign(
+        server, settings.columns() | {"enabled": True, "enabled_at": timezone.now(), "database": database}
+    )
     _assign(server, dict.fromkeys([*(f"next_{each}_at" for each in SCHEDULES), "claim_id", "error_since"]))
     server.error, server.other_hosts = "", {}
     server.address = join_addresses(known_addresses(server) | addresses_of(database))

@@ -170,6 +170,7 @@ def user_changes(index: RangeIndex) -> list[RowChanges]:
         change = schema_changes.get(changes.lsn)
         if change is None:
             continue
+        changes.created.update(change.new_relations)
         for oid, relation in change.new_relations.items():
             if re.fullmatch(TABLE_NAME, relation.name, re.DOTALL):
                 changes.creates_undo_table = True

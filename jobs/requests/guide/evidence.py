@@ -10,6 +10,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from jobs.access.roles import visible_to
+from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.open_alerts import OpenAlerts
@@ -48,6 +49,7 @@ class Evidence:
     def __init__(self, database: Database, by: User) -> None:
         self.database, self.by, self.name = database, by, name_on_server(database)
         self.live: LiveCounts | None = None
+        self.is_caught_up = False
         self.tables: list[str] = []
         self._alerts = OpenAlerts()
         self.notes: list[str] = []
@@ -67,9 +69,9 @@ class Evidence:
         """Read the live tables, and wait briefly until the latest commits are stored."""
         try:
             with inspection_limit.acquire(self.by):
-                if self.server and not (
-                    self.is_streamed and wait_until_stored(self.server, is_running=False)
-                ):
+                if self.server and self.is_streamed:
+                    self.is_caught_up = wait_until_stored(self.server, is_running=False)
+                if self.server and not self.is_caught_up:
                     self.notes.append(
                         "WAL streaming is stopped or behind, so the latest changes may not be listed."
                     )
@@ -109,10 +111,12 @@ class Evidence:
     def incidents(self) -> list[Incident]:
         return find_incidents([self.server], self.name) if self.server else []
 
-    def recoverable(self, selected: str) -> list[Incident]:
+    def recoverable(self, selected: str, *, joined: bool = False) -> list[Incident]:
         """Return the incidents in a window: the one with the ID `selected`, the open ones, then the rest."""
         found = [each for each in self.incidents if is_recoverable(self.chains, each.point)]
-        return sorted(found, key=lambda each: (each.id != selected, not each.is_open, each.is_repeat))
+        if joined:
+            found = in_bursts(found)
+        return sorted(found, key=lambda each: (not each.has_id(selected), not each.is_open, each.is_repeat))
 
     def backup_warnings(self, backup: BackupJob) -> list[str]:
         """Return the reasons why a backup may bring back less than everything up to its time."""
@@ -145,7 +149,7 @@ def recent_incidents(
     if not servers:
         return []
     name = name_on_server(database) if database else None
-    incidents = find_incidents(servers, name)
+    incidents = in_bursts(each for each in find_incidents(servers, name) if not each.is_dismissed)
     recent = [each for each in incidents if not each.restored_at and each.time > timezone.now() - RECENT]
     if not with_routine:
         recent = [each for each in recent if each.is_open]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Literal
 
 from django.db.models import TextChoices
@@ -14,6 +14,8 @@ from jobs.models import BackupJob, RecoveryPoint
 from jobs.repair.source import NOW
 from pgbr.util.text import format_utc
 
+REPLACES = "Replace the database, which ends its connections. The current one is kept for Undo."
+
 
 class Situation(TextChoices):
     ROWS = "rows", "Rows were deleted or changed"
@@ -21,6 +23,19 @@ class Situation(TextChoices):
     DATABASE = "database", "The whole database is broken"
     SERVER = "server", "The server is lost"
     COPY = "copy", "I want a copy"
+
+
+@dataclass(frozen=True)
+class Step:
+    """A transaction of a burst. `id` may be that of its recovery point."""
+
+    id: str
+    time: datetime
+    effect: str
+
+    @property
+    def just_before(self) -> datetime:
+        return self.time - timedelta(microseconds=1)
 
 
 @dataclass(frozen=True)
@@ -33,7 +48,7 @@ class Proposal:
     `period_end` makes a repair that of a period, and is "now", a backup's ID or a time. `is_guess` says that
     normal use can explain the change that it takes back, so it must not be recommended. `may_reuse_keys` says
     that new rows can take the keys of those that it brings back. `is_one_of_several` says that another
-    change is as likely to be the mistake.
+    change is as likely to be the mistake. The user can go back to just before any of the `steps` instead.
     """
 
     job: Literal["repair", "recovery", "restore", "migration", "search"]
@@ -53,6 +68,7 @@ class Proposal:
     is_guess: bool = False
     may_reuse_keys: bool = False
     is_one_of_several: bool = False
+    steps: Sequence[Step] = ()
 
     @property
     def can_preview(self) -> bool:
@@ -63,9 +79,9 @@ class Proposal:
 
 
 def situation_of(incident: Incident) -> Situation:
-    if incident.transaction:
-        return Situation.ROWS
-    return Situation.TABLE if incident.point.relation_oid else Situation.DATABASE
+    if incident.may_reuse_keys:
+        return Situation.TABLE
+    return Situation.ROWS if incident.transaction else Situation.DATABASE
 
 
 def clock(moment: datetime) -> str:

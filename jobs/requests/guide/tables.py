@@ -21,7 +21,9 @@ from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.source import NOW
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain
+from jobs.requests.guide.going_back import find_reset, lost_tables, whole_database
 from jobs.requests.guide.proposal import Proposal, Situation, clock, situation_of
+from jobs.requests.guide.steps import Steps, read_steps
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names, join_first, pluralize
 
@@ -32,6 +34,7 @@ COMPARES = "The preview lists the changes, and you select those to revert."
 INTENDED_CHANGES = "Intended changes in the period, if they are of a kind that you select."
 UNTIL_PREVIEW = "Not known until the preview has run."
 IF_REFUSED = "If that transaction cannot be reverted"
+WAYS = {"repair": "Repair the rows", "recovery": "Recover the tables"}
 BY_HAND = "as a new database, from which you copy the data yourself."
 SEARCH = Proposal(
     "search",
@@ -44,13 +47,13 @@ SEARCH = Proposal(
 
 def for_tables(evidence: Evidence, situation: Situation, selected: str) -> Iterator[Proposal]:
     """Yield the proposals for `Situation.ROWS` or `Situation.TABLE`, the best first."""
-    fitting = [each for each in evidence.recoverable(selected) if _fits(each, situation)]
+    fitting = [each for each in evidence.recoverable(selected, joined=True) if _fits(each, situation)]
     incidents = fitting[:MAX_EACH]
-    likely = [each for each in incidents if each.is_open or each.id == selected]
+    likely = [each for each in incidents if each.is_open or each.has_id(selected)]
     for each in likely:
         if each is likely[0]:
-            is_one_of_several = len(likely) > 1 and each.id != selected
-            for proposal in _for_incident(evidence, each, situation):
+            is_one_of_several = len(likely) > 1 and not each.has_id(selected)
+            for proposal in _with_distinct_titles(_for_incident(evidence, each, situation)):
                 yield replace(proposal, is_one_of_several=is_one_of_several)
         else:
             yield next(_for_incident(evidence, each, situation))
@@ -69,7 +72,20 @@ def for_tables(evidence: Evidence, situation: Situation, selected: str) -> Itera
         yield _at_any_time(situation)
 
 
+def _with_distinct_titles(proposals: Iterator[Proposal]) -> Iterator[Proposal]:
+    seen = set()
+    for proposal in proposals:
+        if proposal.title in seen:
+            way = "Revert" if proposal.transaction else WAYS[proposal.job]
+            yield replace(proposal, title=f"{way}: {proposal.title}")
+        else:
+            yield proposal
+        seen.add(proposal.title)
+
+
 def _fits(incident: Incident, situation: Situation) -> bool:
+    if len(incident.members) > 1:
+        return any(_fits(member, situation) for member in incident.members)
     fits_both = incident.point.kind == PointKind.TRUNCATE or incident.row_changes is not None
     return fits_both or situation_of(incident) == situation
 
@@ -99,6 +115,43 @@ def _at_any_time(situation: Situation) -> Proposal:
 
 def _for_incident(evidence: Evidence, incident: Incident, situation: Situation) -> Iterator[Proposal]:
     """Yield at least one way to take back an incident, or a part of it, the best first."""
+    if len(incident.members) == 1 and not incident.may_reuse_keys:
+        yield from _for_member(evidence, incident, situation)
+        return
+    steps = read_steps(evidence, incident)
+    proposals = list(_for_burst(evidence, incident, steps, situation))
+    # A revert of a transaction that emptied and refilled a table removes the rows that took the keys.
+    if incident.is_open and not proposals[0].transaction and (reset := find_reset(evidence, incident, steps)):
+        proposals = [each for each in proposals if each.job != "recovery"]
+        proposals.insert(0 if reset.loses_less else 1, reset.proposal)
+    yield from proposals
+
+
+def _for_burst(
+    evidence: Evidence, incident: Incident, steps: Steps, situation: Situation
+) -> Iterator[Proposal]:
+    all_exist = all(".".join(table) in (evidence.live or ()) for table in steps.lost)
+    is_alone = len(incident.members) == 1 and steps.just_before == incident.just_before
+    if is_alone and (all_exist or not steps.migrations):
+        for proposal in _for_member(evidence, incident, situation):
+            yield replace(proposal, warnings=[*proposal.warnings, *steps.warnings])
+        return
+    if steps.lost:
+        recovery = lost_tables(steps, str(incident))
+        warnings = [*_incident_warnings(evidence, incident), *recovery.warnings]
+        recovery = replace(recovery, warnings=warnings, may_reuse_keys=True)
+        if all_exist:
+            loss = f"{UNTIL_PREVIEW} {REUSED_KEYS}"
+            yield _of_tables(replace(recovery, job="repair", mode="", method=INSERTS, loss=loss), steps.lost)
+        yield recovery
+    remaining = [part for part in incident.parts if not steps.lost or set(part.tables) - set(steps.lost)]
+    for part in remaining[:MAX_EACH]:
+        yield next(_for_member(evidence, part, situation))
+    yield whole_database(steps)
+
+
+def _for_member(evidence: Evidence, incident: Incident, situation: Situation) -> Iterator[Proposal]:
+    """Yield the ways to take back one transaction."""
     rows, point = incident.row_changes, incident.point
     if rows is None or rows.transaction is None:
         proposals = list(_from_wal(evidence, incident))
@@ -165,7 +218,8 @@ def _incident_warnings(evidence: Evidence, incident: Incident) -> list[str]:
     if incident.restored_at:
         warnings.append(f"A job already brought back this data at {clock(incident.restored_at)}.")
     near = [each for each in evidence.incidents if abs(each.time - incident.time) <= ONE_ACCIDENT]
-    others = [each for each in near if each.is_open and each.position != incident.position]
+    own = {member.position for member in incident.members}
+    others = [each for each in near if each.is_open and each.position not in own]
     if others:
         earliest = others[-1]
         warnings.append(

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from django.utils import timezone
 
+from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident
 from jobs.alarms.routine import ONE_ACCIDENT
 from jobs.models import BackupJob
@@ -17,13 +18,14 @@ from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.windows import merged_windows
 from jobs.requests.guide.counts import NOTICED_WITHIN, taken_at
 from jobs.requests.guide.evidence import Evidence
-from jobs.requests.guide.proposal import Proposal, Situation, clock
+from jobs.requests.guide.proposal import REPLACES, Proposal, Situation, clock
+from jobs.requests.guide.steps import read_steps
 from pgbr.util.text import first_of, join_first
 
 MAX_INCIDENTS = 3
 UNLOGGED = " Unlogged tables come back empty."
 METHODS = {
-    Situation.DATABASE: "Replace the database, which ends its connections. The current one is kept for Undo.",
+    Situation.DATABASE: REPLACES,
     Situation.SERVER: "Create the database and its missing roles on the new server. If it exists there and "
     "has data, it is replaced, and kept for Undo.",
     Situation.COPY: "Create a new database on the same server. You can change the target before it starts.",
@@ -141,11 +143,19 @@ class _Planner:
         return warnings
 
     def _before(self, incident: Incident) -> Proposal:
-        found = self._recovery(f"Just before: {incident}", incident.just_before)
+        title = f"Just before: {incident}"
+        found = self._recovery(title, incident.just_before)
+        for burst in in_bursts(self.incidents):
+            if burst.members[0] is incident and burst.changes_tables:
+                steps = read_steps(self.evidence, burst)
+                found = self._recovery(title, steps.just_before)
+                found = replace(found, steps=steps.steps, warnings=[*found.warnings, *steps.warnings])
         if later := [str(each) for each in self.incidents if each.is_open and each.time > incident.time]:
             listed = join_first(later, MAX_INCIDENTS, "; ")
             found = replace(found, method=f"{found.method} This also takes back the later changes: {listed}.")
-        return found if incident.transaction else replace(found, point=incident.point, time="")
+        if incident.transaction or found.until != incident.just_before:
+            return found
+        return replace(found, point=incident.point, time="")
 
     def _latest(self) -> Iterator[Proposal]:
         ends = [chain.end for chain in self.evidence.chains[-1:] if chain.end]

@@ -59,8 +59,9 @@ WHERE attnum > 0 AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT 
 GROUP BY attrelid
 """  # noqa: S608
 SIZES = """
-SELECT oid, reltuples, pg_stat_get_live_tuples(oid), pg_stat_get_dead_tuples(oid)
-FROM pg_class WHERE oid = ANY (%(oids)s::oid[]) AND relkind = 'r'
+SELECT oid, reltuples, pg_stat_get_live_tuples(oid), pg_stat_get_dead_tuples(oid),
+    pg_stat_get_tuples_inserted(oid) - pg_stat_get_tuples_deleted(oid)
+FROM pg_class WHERE (%(all)s OR oid = ANY (%(oids)s::oid[])) AND relkind = 'r'
 """
 
 
@@ -102,7 +103,7 @@ class TableSize(NamedTuple):
 class Catalog:
     """A catalog snapshot, by OID. Missing objects were dropped before `lsn`.
 
-    Partitions have no `columns`. Only the tables that were requested by OID have `sizes`.
+    Partitions have no `columns`. `growth` has each table's inserts less its deletes, which survive TRUNCATE.
     """
 
     databases: dict[int, DatabaseRow]
@@ -111,6 +112,7 @@ class Catalog:
     lsn: int
     columns: dict[int, list[CatalogColumn]] = field(default_factory=dict)
     sizes: dict[int, TableSize] = field(default_factory=dict)
+    growth: dict[int, int] = field(default_factory=dict)
 
 
 def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None) -> Catalog:
@@ -128,13 +130,15 @@ def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None)
                 f'Cannot read the names in "{conninfo.dbname}": {limit.reason or error}'
             ) from None
     databases, schemas, tables, columns, sizes, ((lsn,),) = rows
+    counts = sizes.fetchall()
     return Catalog(
         {oid: DatabaseRow(decode_name(name), bool(readable)) for oid, name, readable in databases},
         {oid: decode_name(name) for oid, name in schemas},
         {oid: TableRow(schema, decode_name(name), *rest) for oid, schema, name, *rest in tables},
         parse_lsn(lsn),
         {oid: list(map(CatalogColumn, map(decode_name, names), xids)) for oid, names, xids in columns},
-        {oid: TableSize(*rest) for oid, *rest in sizes},
+        {oid: TableSize(*rest) for oid, *rest, _ in counts},
+        {oid: growth for oid, *_, growth in counts},
     )
 
 

@@ -28,6 +28,7 @@ RUNNING = re.compile(r"RUNNING_XACTS nextXid (\d+) .*oldestRunningXid (\d+)")
 VERBS = {"INSERT": "inserted", "UPDATE": "updated", "DELETE": "deleted"}
 SUPER_DELETE = 0x08  # INSERT ... ON CONFLICT lost a race, and removes the row that it had inserted.
 FIRST_USER_FILE = 16384
+STATISTICS_FILES = (2619, 2840, 3429, 3430)  # pg_statistic, pg_statistic_ext_data and their TOAST tables
 BLOCK_CHARACTERS = 8192
 MAX_OPEN = 100_000  # transactions and savepoints
 
@@ -39,7 +40,7 @@ class RowChanges:
     `xids` has its own ID first, then those of the savepoints that it kept. `invalidated` has the OIDs of the
     relations whose definition changed. Unless `is_exact`, it may have begun before the WAL that was read.
     `jobs.pitr.transactions.naming.user_changes` later sets `creates_undo_table`, and `rewritten`, which has
-    the OIDs of the tables whose rows ALTER TABLE copied.
+    the OIDs of the tables whose rows ALTER TABLE copied. It also sets the OIDs that it `created`.
     """
 
     xids: list[int]
@@ -51,6 +52,8 @@ class RowChanges:
     files: dict[int, Counter[str]] = field(default_factory=dict)
     rewritten: set[int] = field(default_factory=set)
     creates_undo_table: bool = False
+    created: set[int] = field(default_factory=set)
+    changes_definitions: bool = False  # ANALYZE does not, although it invalidates its tables.
 
 
 @dataclass
@@ -150,6 +153,8 @@ class RowCounter:
             changes.database_oid, file = map(int, place.split("/"))
             if file >= FIRST_USER_FILE and rows > 0:
                 changes.files.setdefault(file, Counter())[verb] += rows
+            elif file < FIRST_USER_FILE and file not in STATISTICS_FILES:
+                changes.changes_definitions = True
         return changes
 
     def is_exact(self, xid: int) -> bool:

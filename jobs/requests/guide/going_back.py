@@ -1,0 +1,166 @@
+"""Proposals that recover to before a burst, and the choice between that and a repair after a reset.
+
+A reset empties tables and restarts their sequences. Once new rows have taken the old keys, a repair can bring
+back neither the old rows with those keys nor their children, which may be nearly everything.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+
+from django.utils import timezone
+
+from jobs.alarms.incidents import Incident
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.registration import interactive_session
+from jobs.errors import ServiceError
+from jobs.pitr.points.recovery_points import table_pattern
+from jobs.pitr.transactions.naming import Namer
+from jobs.repair.rows import catalog
+from jobs.repair.rows.key_columns import numbered_key
+from jobs.repair.rows.links import read_links
+from jobs.repair.rows.staging import has_rows
+from jobs.requests.guide.evidence import Evidence
+from jobs.requests.guide.proposal import REPLACES, Proposal, clock
+from jobs.requests.guide.steps import WAL_ERRORS, Steps, commits_between
+from jobs.restore.tables import queries
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.undo_names import is_undo_table
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.util.text import format_names, join_first, pluralize
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+AFTERWARDS = "Sequences are advanced. Afterwards, the job's page offers to bring the later rows back."
+
+
+def whole_database(steps: Steps) -> Proposal:
+    until = steps.just_before
+    return Proposal(
+        "recovery",
+        f"The whole database as it was before {clock(until)}",
+        REPLACES,
+        f"Everything that was written after {clock(until)}, in all tables.",
+        until,
+        steps.warnings,
+        time=until.isoformat(),
+        mode="replace",
+        steps=steps.steps,
+    )
+
+
+def lost_tables(steps: Steps, title: str) -> Proposal:
+    """The record of migrations goes back only if all definitions do. Otherwise, it would hide the rest."""
+    tables = steps.lost
+    warnings = list(steps.warnings)
+    if steps.altered:
+        warnings.append(
+            f"The changed definitions of {_names(steps.altered)} stay as they are, and so does any record of "
+            "migrations. Recovering the whole database takes those back too."
+        )
+    else:
+        tables = [*tables, *sorted(steps.migrations.difference(tables))]
+    return replace(
+        whole_database(steps),
+        title=title,
+        method=f"Recover {_names(tables)} to before the first transaction. Other tables are not changed.",
+        loss=f"Any rows that were written to these tables after {clock(steps.just_before)}.",
+        warnings=warnings,
+        mode="existing",
+        tables=[table_pattern(*table) for table in tables],
+    )
+
+
+@dataclass(frozen=True)
+class Reset:
+    """The recovery to before a reset whose keys were taken again, and whether it `loses_less` than that."""
+
+    proposal: Proposal
+    loses_less: bool
+
+
+def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | None:
+    # A partitioned table has no count. One that was empty has lost no keys.
+    filled = {(point.schema_name, point.table_name) for point in incident.points if point.rows != 0}
+    if not any(".".join(table) in (evidence.live or ()) for table in filled):
+        return None
+    try:
+        with interactive_session(conninfo_for(evidence.database)) as session, read_only_transaction(session):
+            reused = [one for one in queries.find_tables(session, filled) if _has_first_key(session, one)]
+            if not reused:
+                return None
+            is_whole = bool(steps.altered) or _is_referred_to(session, reused, steps.lost)
+    except WAL_ERRORS as error:
+        evidence.notes.append(f"pgbr could not check whether new rows have taken old keys. {error}")
+        return None
+    proposal = whole_database(steps) if is_whole else lost_tables(steps, "")
+    if not is_whole and len(steps.lost) == len(proposal.tables) and _starts_with_all(incident, steps):
+        proposal = replace(proposal, point=incident.point, time="")
+    reason = f"New rows have taken old keys of {_names([table.key for table in reused])}."
+    method = f"{reason} {proposal.method} {AFTERWARDS}"
+    proposal = replace(proposal, title=f"Go back to before: {incident}", method=method, may_reuse_keys=True)
+    try:
+        written = _written_since(evidence, incident, steps, is_whole=is_whole)
+    except WAL_ERRORS as error:
+        loss = f"{proposal.loss} pgbr could not count them. {error}"
+        return Reset(replace(proposal, loss=loss), loses_less=False)
+    lost = sum(point.rows or 0 for point in incident.points)
+    tables = join_first([f"{rows:,} in {name}" for name, rows in written.most_common()], 10)
+    loss = f"{proposal.loss} So far, that is {pluralize(written.total(), 'written row')}: {tables}."
+    if lost:
+        loss += f" About {pluralize(lost, 'lost row')} would come back."
+    return Reset(replace(proposal, loss=loss), written.total() < lost)
+
+
+def _starts_with_all(incident: Incident, steps: Steps) -> bool:
+    """Return whether one recovery point stands for the time and for all tables."""
+    return len(incident.members) == 1 and steps.just_before == incident.just_before
+
+
+def _has_first_key(session: Session, table: queries.Table) -> bool:
+    """Return whether a row has the first number of the key's sequence, which has therefore started again."""
+    live = catalog.describe(session, table)
+    key = numbered_key(session, live)
+    if key is None:
+        return False
+    start = f"SELECT seqstart FROM pg_sequence WHERE seqrelid = {key.oid}"
+    return has_rows(session, f"{live.source} l WHERE {key.number('l')} = ({start})")
+
+
+def _is_referred_to(session: Session, reused: list[queries.Table], lost: list[RelationKey]) -> bool:
+    """Return whether a row outside the `lost` tables refers to one of the `reused` tables' present rows."""
+    parents = {table.oid: table for table in reused}
+    recovered = {table.oid for table in queries.find_tables(session, lost)}
+    for child, parent in read_links(session).references:
+        if parent.table not in parents or child.table in recovered:
+            continue
+        (table,) = queries.tables_by_oid(session, [child.table])
+        if is_undo_table(*table.key):
+            continue
+        children = catalog.describe(session, table).source
+        rows = catalog.describe(session, parents[parent.table]).source
+        refers = f"{catalog.as_text('c', child.columns)} = {catalog.as_text('p', parent.columns)}"
+        if has_rows(session, f"{children} c JOIN {rows} p ON {refers}"):
+            return True
+    return False
+
+
+def _written_since(evidence: Evidence, incident: Incident, steps: Steps, *, is_whole: bool) -> Counter[str]:
+    """Count by table the writes that going back would lose. Raise `WAL_ERRORS`."""
+    point = incident.point
+    run = evidence.chains[-1].run
+    if not evidence.is_caught_up or run.timeline != point.timeline or point.stop_lsn < run.start_lsn:
+        raise ServiceError("The stored WAL does not lead from then until now.")
+    namer = Namer(point.server, point.database_oid)
+    written = Counter[str]()
+    for commit in commits_between(evidence, incident, steps.just_before, run.until or timezone.now(), None):
+        for table in namer.describe(point.timeline, commit).tables:
+            if is_whole or (table.schema, table.table) in steps.lost:
+                written[table.name] += table.rows
+    return written
+
+
+def _names(tables: Collection[RelationKey]) -> str:
+    return format_names(".".join(table) for table in tables)
