@@ -13,6 +13,8 @@ from datetime import datetime, timedelta
 
 from jobs.alarms.bursts import QUIET
 from jobs.alarms.incidents import Incident
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.registration import interactive_session
 from jobs.errors import ServiceError
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.scan import read_commits, scan_starts, span_of
@@ -21,6 +23,7 @@ from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import Step
 from jobs.runtime.control import JobControl
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.postgres.client.connection.session import read_only_transaction
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.wal.row_counts import RowChanges
@@ -30,6 +33,12 @@ from pgbr.util.text import format_limit, format_names
 
 MAX_WAL_BYTES = 256 * 2**20  # A page waits for it.
 WAL_ERRORS = (ServiceError, PgToolsError, StoreError, CannotDecrypt)
+DEFINED_BY = """
+SELECT DISTINCT attrelid FROM (
+    SELECT attrelid, xmin FROM pg_attribute UNION ALL SELECT conrelid, xmin FROM pg_constraint
+    UNION ALL SELECT indrelid, xmin FROM pg_index
+) AS definitions WHERE attrelid = ANY (%s::oid[]) AND xmin::text::bigint = ANY (%s::bigint[])
+"""
 
 
 @dataclass
@@ -147,7 +156,7 @@ class _StepReader:
             created |= commit.created
             redefined = self._redefined(commit)
             # A foreign key's change also concerns the table that it refers to, which stays as it is.
-            if redefined.isdisjoint(self._lost.keys() | created):
+            if redefined.isdisjoint(self._lost.keys() | commit.created):
                 found.altered.update(self._names[oid] for oid in redefined)
             for file in self._migration_files.keys() & commit.files:
                 found.migrations.add(self._migration_files[file])
@@ -159,10 +168,24 @@ class _StepReader:
         for part in self._incident.parts:
             if part.transaction:
                 found.altered.update((one.schema, one.table) for one in part.transaction.altered_tables)
+        found.altered.update(self._names[oid] for oid in self._last_defined_by(commits))
         found.steps.sort(key=lambda step: step.time)
         found.lost = list(dict.fromkeys(name for oid, name in self._lost.items() if oid not in created))
         found.altered -= set(self._lost.values())
         return found
+
+    def _last_defined_by(self, commits: list[RowChanges]) -> list[int]:
+        """Return the live tables that got a column, a constraint or an index from these commits."""
+        oids: set[int] = set()
+        xids: list[int] = []
+        for commit in commits:
+            oids |= self._redefined(commit) - self._lost.keys()
+            xids += commit.xids
+        if not oids or self._evidence.live is None:
+            return []
+        conninfo = conninfo_for(self._evidence.database)
+        with interactive_session(conninfo) as session, read_only_transaction(session):
+            return [oid for (oid,) in session.execute(DEFINED_BY, [list(oids), xids])]
 
     def _step(self, commit: RowChanges, redefined: set[int]) -> Step:
         transaction = self._namer.describe(self._incident.point.timeline, commit)

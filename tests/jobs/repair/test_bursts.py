@@ -17,7 +17,7 @@ from jobs.repair.permissions import download_skipped
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recovering import complete_queued
-from tests.jobs.pitr.test_guide import guide, review, submit
+from tests.jobs.pitr.test_guide import fields, guide, review, submit
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.ordering import streamed as streamed
@@ -115,6 +115,15 @@ def test_going_back_is_recommended_after_a_flush_and_later_rows_can_follow(repai
     repairs.repair("--apply", preview.id, "--skip-conflicts")
     assert shop.run(NAMES) == before
     assert shop.run("SELECT old_path FROM django_redirect") == ["/a"]
+
+
+def test_the_record_of_migrations_stays_if_a_changed_definition_stays(repairs):
+    shop, root = django_site(repairs)
+    shop.run("ALTER TABLE auth_group ALTER name DROP NOT NULL; DROP TABLE django_redirect")
+    shop.run("DELETE FROM django_migrations WHERE app = 'redirects'")
+    page = proposals(shop, root)
+    assert "The changed definitions of public.auth_group stay" in page.text
+    assert fields(review(root, page))["tables"] == "public.django_redirect"
 
 
 def test_going_back_is_not_recommended_if_more_was_written_than_lost(repairs):
