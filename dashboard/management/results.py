@@ -157,7 +157,7 @@ def _format_nearby(view: JobView, nearby: Nearby) -> list[str]:
 
 
 def _format_nearby_line(line: NearbyLine) -> str:
-    return "    " + printable(f"{join_first(line.transactions, 1)}: {line.summary}. {line.reason}")
+    return "    " + printable(f"{join_first(line.transactions, 1)}: {line.summary}. {line.explanation}")
 
 
 def _apply_advice(view: JobView, advice: Advice) -> list[str]:

@@ -20,6 +20,7 @@ from jobs.queue.job import Job
 from jobs.repair import rules, stored, truncations
 from jobs.repair.enqueue import check_target
 from jobs.repair.from_transaction.changes import transaction_changes
+from jobs.repair.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.key_evidence import KeyEvidence
 from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
@@ -162,8 +163,12 @@ class _Run:
     def replay(self) -> None:
         """Do all that needs the WAL. Store any changes, in case the job then has to wait for the target."""
         self.changes = self._stored_changes()
-        if self.order.source.is_exact:
+        source = self.order.source
+        if isinstance(source, Transactions):
             self.changes = self.changes or self._transaction_changes()
+            if not self.has_previewed_rows:  # Narrowing a preview needs neither the WAL nor its key.
+                reader = NearbyReader(source, self.order.keys, self.conninfo, self.folder, self.control)
+                self.changes = reader.add_to(self.changes)
             self.is_stored = stored.save_changes(self.job, self.changes, self.control)
         elif self.changes is None:
             self.origins = recover_states(self.job, self.order, self.folder, self.control)
@@ -198,7 +203,7 @@ class _Run:
         if self.order.policy.trust_keys:
             return changes
         if changes.estimated and not evidence.has_all_wal and not self.has_previewed_rows:
-            self.changes = self._transaction_changes(replay_reason=UNSEARCHED_WAL)
+            self.changes = replace(self._transaction_changes(UNSEARCHED_WAL), nearby=changes.nearby)
             self.is_stored = None
             changes = self._read_source(lock, evidence.history)
         if evidence.complete(changes):
@@ -237,7 +242,6 @@ class _Run:
             target,
             self._note_replay,
             replay_reason,
-            nearby_in=self.conninfo if self.order.mode == PREVIEW else None,
         )
 
     def _note_replay(self, notice: str) -> None:
@@ -258,7 +262,7 @@ class _Run:
             shutil.rmtree(folder, ignore_errors=True)
         elif holder.recovery and (backup_id := holder.recovery["base_backup_id"]):
             record_base_backup(self.job, self.control, backup_id)
-        self.has_previewed_rows = changes is not None and holder.id == self.order.preview_id
+        self.has_previewed_rows = changes is not None and self.order.preview_id is not None
         return changes
 
     def _keep(self, changes: Changes, report: RepairReport) -> list[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 
 from django.db import DatabaseError
@@ -20,7 +19,6 @@ from jobs.pitr.windows import RecoveryPlan, plan_commit
 from jobs.queue.job import Job
 from jobs.repair.from_transaction import refusals
 from jobs.repair.from_transaction.found_rows import FoundRows
-from jobs.repair.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.from_transaction.replaying import Replay
 from jobs.repair.from_transaction.selected import Selected, plan_routes, read_selected
 from jobs.repair.from_transaction.unselected import count_unselected
@@ -53,14 +51,12 @@ def transaction_changes(
     target: Conninfo | None = None,
     on_replay: Callable[[str], object] = str,
     replay_reason: str = "",
-    nearby_in: Conninfo | None = None,
 ) -> Changes:
     """Save the old and new rows in the directory "changes" of the scratch directory `folder`.
 
     `ids` are in the order of their commits. Without the live database `target`, the WAL is always replayed,
     for `replay_reason` or at the user's request. `on_replay` gets the reason for a replay before it starts,
-    and again with its cost once that is known. With the live database `nearby_in`, the transactions around
-    these are listed too.
+    and again with its cost once that is known.
 
     Progress is saved to the history of `job`, if any. The temporary server is gone on return. Raise
     `JobFailed`, `HandBack` or `Stopped`.
@@ -78,7 +74,8 @@ def transaction_changes(
         with refusals.as_refusal(None if selected.is_several else selected.commits[0]):
             found = _find_rows(selected, target, replay_reason, on_replay, progress, control)
             changes = found.to_changes(selected.warnings)
-        changes = _with_unselected(changes, selected, found, nearby_in, control)
+        if selected.is_several:
+            _add_unselected(changes, selected, found, control)
         changes.save()
     return changes
 
@@ -107,18 +104,12 @@ def _find_rows(
     return recoveries.find_rows()
 
 
-def _with_unselected(
-    changes: Changes, selected: Selected, found: FoundRows, nearby_in: Conninfo | None, control: JobControl
-) -> Changes:
+def _add_unselected(changes: Changes, selected: Selected, found: FoundRows, control: JobControl) -> None:
     target = selected.routes["new"].target
     try:
         # The jobs' shared connection is not used, because it would be held during the download.
-        if selected.is_several:
-            changes.others.extend(count_unselected(target, selected.commits, found.tree_files, control))
-        if nearby_in:
-            return replace(changes, nearby=NearbyReader(selected, nearby_in, control).read())
+        changes.others.extend(count_unselected(target, selected.commits, found.tree_files, control))
     except (ServiceError, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
         control.check()
-        # These also read WAL that the revert does not need.
-        changes.warnings.append(f"pgbr could not look for related changes that are not selected. {error}")
-    return changes
+        # The count also reads WAL that the revert does not need.
+        changes.warnings.append(f"pgbr could not look for similar changes that are not selected. {error}")

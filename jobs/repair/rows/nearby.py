@@ -48,7 +48,7 @@ class NearbyLine:
         return f"{pluralize(len(self.transactions), 'transaction')} {self.summary}"
 
     @property
-    def reason(self) -> str:
+    def explanation(self) -> str:
         return f"This includes {REASONS[self.relation]}." if self.relation else ""
 
     @property

@@ -107,6 +107,7 @@ def test_the_advice_keeps_the_time_of_the_last_change_and_restores_the_text(repa
     shop.run("UPDATE issue SET comments = 1, updated_unix = updated_unix + 1")
     assert "--skip-conflicts" not in repairs.attempt(*each(mistake)).error
     preview = repairs.repair(*each(mistake), "--preview")
+    assert [line["relation"] for line in preview.repair["result"]["nearby"]["related"]] == ["same_rows"]
     assert re.search(r'name="keep_columns" value="updated_unix"[^>]* checked', page_of(repairs, preview))
     text = printed(repairs, preview)
     assert "--adjust-column" not in text

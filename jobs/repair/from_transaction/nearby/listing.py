@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections import Counter, defaultdict
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
+from dataclasses import replace
 from datetime import datetime, timedelta
+from pathlib import Path
 
+from django.db import DatabaseError
+
+from jobs.errors import ServiceError
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.recovery.route_records import find_start
 from jobs.pitr.transactions.naming import Namer, user_changes
@@ -16,19 +21,25 @@ from jobs.pitr.transactions.scan import read_batches, scan_starts, span_of
 from jobs.pitr.transactions.summary import Transaction
 from jobs.pitr.windows import Run, chains_of
 from jobs.repair.from_transaction.nearby.related_rows import KeyReader, Write, find_relations, key_readers
-from jobs.repair.from_transaction.selected import Selected
+from jobs.repair.from_transaction.selected import plan_routes
+from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.links import read_links
 from jobs.repair.rows.nearby import MARGIN_SECONDS, Nearby, NearbyLine, Relation
 from jobs.repair.rows.repeats import reverted_transactions
+from jobs.repair.source import Transactions
 from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
+from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal.commits import CommitReader
 from pgbr.postgres.wal.heap import changes_in
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.walker import Batch, file_key, parsing
+from pgbr.storage.base import StoreError
 
 MARGIN = timedelta(seconds=MARGIN_SECONDS)
 MAX_COMMITS = 50_000
@@ -42,31 +53,54 @@ MAX_OTHERS = 20
 class NearbyReader:
     """`live` is the database in which the transactions ran."""
 
-    def __init__(self, selected: Selected, live: Conninfo, control: JobControl) -> None:
-        self._selected = selected
+    def __init__(
+        self, source: Transactions, keys: Sequence[str], live: Conninfo, folder: Path, control: JobControl
+    ) -> None:
+        self._ids = source.ids
+        self._keys = keys
         self._live = live
+        self._folder = folder
         self._control = control
-        self._target = selected.routes["new"].target
-        self._server = self._target.server
+        self._server = source.server
         self._major = self._server.major or 0
-        self._times = sorted(commit.time for commit in selected.commits)
-        self._own = {commit.stop.lsn for commit in selected.commits}
-        self._database_oid = max(int(file.partition("/")[0]) for file in selected.files)
+        self._times = sorted([source.first_commit_at, source.last_commit_at])
+        self._own = {one.commit_lsn for one in source.ids}
+        self._database_oid = source.database_oid
         self._is_complete = True
 
-    def read(self) -> Nearby:
-        """Raise as `read_commits` does."""
+    def add_to(self, changes: Changes) -> Changes:
+        """Return the saved changes with the list. The revert does not need that, so a failure only warns."""
+        try:
+            changes = replace(changes, nearby=self._read())
+        except (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
+            self._control.check()
+            changes.warnings.append(f"pgbr could not look for other transactions of this action. {error}")
+        changes.save()
+        return changes
+
+    def _read(self) -> Nearby:
         until = self._times[-1] + MARGIN
         if not self._server.caught_up_at or self._server.caught_up_at < until:
             wait_until_stored(self._server, is_running=False)
-        last = self._selected.commits[-1].transaction
+        last = self._ids[-1]
         for chain in chains_of(self._server):
             run = chain.run
             span = span_of(self._server, run, self._times[0] - MARGIN, until)
             if span and chain.window and run.timeline == last.timeline and last.commit_lsn in range(*span):
+                if self._times[-1] - self._times[0] > 2 * MARGIN:
+                    self._read_times(run, *span)
                 commits = [one for one in self._commits(run, *span) if one.time > chain.window.start]
                 return self._lines(run, commits, self._relations(run, commits, span[1]))
         return Nearby(complete=False)
+
+    def _read_times(self, run: Run, start: int, end: int) -> None:
+        """Add the times of the selected commits between the first and the last."""
+        with self._batches(run, scan_starts(self._server, run, start)[0], end) as batches:
+            for batch in batches:
+                for lsn, at, length, xid, kind, _ in batch.records:
+                    if lsn in self._own:
+                        ending = records.read_ending(batch.data[at : at + length], xid, kind, self._major)
+                        insort(self._times, ending.time)
 
     def _distance(self, time: datetime) -> timedelta:
         """Return the time to the nearest selected commit."""
@@ -74,7 +108,7 @@ class NearbyReader:
         return min(abs(time - other) for other in self._times[max(place - 1, 0) : place + 1])
 
     def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
-        return closing(read_batches(self._server, run.timeline, start, end, self._target.keys, self._control))
+        return closing(read_batches(self._server, run.timeline, start, end, self._keys, self._control))
 
     def _commits(self, run: Run, start: int, end: int) -> list[RowChanges]:
         """Return the commits within the margin, including the selected ones."""
@@ -115,7 +149,7 @@ class NearbyReader:
         if not other_files:
             return {}
         with (
-            self._live.connect(self._selected.folder, "pgbr repair") as session,
+            self._live.connect(self._folder, "pgbr repair") as session,
             read_only_transaction(session),
         ):
             readers = key_readers(session, read_links(session), own_files, other_files)
@@ -127,8 +161,8 @@ class NearbyReader:
         self, run: Run, commits: list[RowChanges], end: int, readers: dict[int, KeyReader]
     ) -> Iterator[Write]:
         """Yield the updates and deletes, and the inserts of the selected transactions."""
-        route = self._selected.routes["old"]
-        folder = self._selected.folder
+        route = plan_routes(self._server, self._ids[:1], self._keys, self._control)["old"]
+        folder = self._folder
         first_lsn = max(commits[0].lsn, route.plan.base.end_lsn)
         redo = find_start(route, first_lsn, folder, self._control, commits[0].xids[0])
         start = segment_start(max(redo, run.start_lsn + route.segment_bytes - 1), route.segment_bytes)
