@@ -65,8 +65,10 @@ def lost_tables(steps: Steps, title: str) -> Proposal:
     return replace(
         whole_database(steps),
         title=title,
-        method=f"Recover {_names(tables)} to before the first transaction. Other tables are not changed.",
-        loss=f"Any rows that were written to these tables after {clock(steps.just_before)}.",
+        method=f"Recover {_names(tables)} to before their first change. Other tables are not changed.",
+        loss=f"Any rows that were written to these tables after {clock(steps.intact_until)}.",
+        until=steps.intact_until,
+        time=steps.intact_until.isoformat(),
         warnings=warnings,
         mode="existing",
         tables=[table_pattern(*table) for table in tables],
@@ -96,7 +98,7 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
         evidence.notes.append(f"pgbr could not check whether new rows have taken old keys. {error}")
         return None
     proposal = whole_database(steps) if is_whole else lost_tables(steps, "")
-    if not is_whole and len(steps.lost) == len(proposal.tables) and _starts_with_all(incident, steps):
+    if not is_whole and len(steps.lost) == len(proposal.tables) and starts_alone(incident, steps):
         proposal = replace(proposal, point=incident.point, time="")
     reason = f"New rows have taken old keys of {_names([table.key for table in reused])}."
     method = f"{reason} {proposal.method} {AFTERWARDS}"
@@ -114,9 +116,9 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
     return Reset(replace(proposal, loss=loss), written.total() < lost)
 
 
-def _starts_with_all(incident: Incident, steps: Steps) -> bool:
+def starts_alone(incident: Incident, steps: Steps) -> bool:
     """Return whether one recovery point stands for the time and for all tables."""
-    return len(incident.members) == 1 and steps.just_before == incident.just_before
+    return len(incident.members) == 1 and steps.intact_until == incident.just_before
 
 
 def _has_first_key(session: Session, table: queries.Table) -> bool:

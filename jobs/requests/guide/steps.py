@@ -46,11 +46,13 @@ class Steps:
     """A burst's transactions, oldest first.
 
     `lost` are the tables that existed before it, and that it dropped or emptied. `altered` are other tables
-    whose definitions it changed. `migrations` are the records of migrations that it wrote to.
+    whose definitions it changed. `migrations` are the records of migrations that it wrote to. Those and the
+    lost tables were `intact_until` a time, and going back further would only lose more of their rows.
     """
 
     steps: list[Step]
     lost: list[RelationKey]
+    intact_until: datetime
     altered: set[RelationKey] = field(default_factory=set)
     migrations: set[RelationKey] = field(default_factory=set)
     warnings: list[str] = field(default_factory=list)
@@ -150,7 +152,7 @@ class _StepReader:
         return [commit for commit in commits if first <= commit.time <= last]
 
     def describe(self, commits: list[RowChanges]) -> Steps:
-        found = Steps([], [])
+        found = Steps([], [], self._incident.just_before)
         created: set[int] = set()
         for commit in commits:
             created |= commit.created
@@ -161,7 +163,10 @@ class _StepReader:
             for file in self._migration_files.keys() & commit.files:
                 found.migrations.add(self._migration_files[file])
             if commit.lsn not in self._members:
-                found.steps.append(self._step(commit, redefined))
+                step = self._step(commit, redefined)
+                found.steps.append(step)
+                if found.migrations or redefined & self._lost.keys():
+                    found.intact_until = min(found.intact_until, step.just_before)
         for member in self._members.values():
             effect = member.transaction.summary if member.transaction else str(member)
             found.steps.append(Step(member.id, member.time, effect))

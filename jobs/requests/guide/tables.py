@@ -21,7 +21,7 @@ from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.source import NOW
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain
-from jobs.requests.guide.going_back import find_reset, lost_tables, whole_database
+from jobs.requests.guide.going_back import find_reset, lost_tables, starts_alone, whole_database
 from jobs.requests.guide.proposal import Proposal, Situation, clock, situation_of
 from jobs.requests.guide.steps import Steps, read_steps
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -131,8 +131,7 @@ def _for_burst(
     evidence: Evidence, incident: Incident, steps: Steps, situation: Situation
 ) -> Iterator[Proposal]:
     all_exist = all(".".join(table) in (evidence.live or ()) for table in steps.lost)
-    is_alone = len(incident.members) == 1 and steps.just_before == incident.just_before
-    if is_alone and (all_exist or not steps.migrations):
+    if starts_alone(incident, steps) and (all_exist or not steps.migrations):
         for proposal in _for_member(evidence, incident, situation):
             yield replace(proposal, warnings=[*proposal.warnings, *steps.warnings])
         return
@@ -141,7 +140,7 @@ def _for_burst(
         warnings = [*_incident_warnings(evidence, incident), *recovery.warnings]
         recovery = replace(recovery, warnings=warnings, may_reuse_keys=True)
         if all_exist:
-            loss = f"{UNTIL_PREVIEW} {REUSED_KEYS}"
+            loss = f"Rows that were added during the burst, and that it then removed. {REUSED_KEYS}"
             yield _of_tables(replace(recovery, job="repair", mode="", method=INSERTS, loss=loss), steps.lost)
         yield recovery
     remaining = [part for part in incident.parts if not steps.lost or set(part.tables) - set(steps.lost)]

@@ -205,7 +205,7 @@ def test_large_values_and_new_types_are_shown_or_named(start):
     assert changes_in(history) == [({"body": body, "mood": "calm"}, None)]
     assert history.entries[0].changes[0].unread == ["huge", "pair"]
     assert "huge and pair are not shown" in history.notes[-1]
-    assert "TOAST" in reasons_at(shop.history("pages", "body=x"), history.entries[0].time)
+    assert "TOAST" in reasons_at(shop.history("pages", "body>x"), history.entries[0].time)
 
 
 def test_mistyped_values_are_explained_without_quoting_them(start):
