@@ -33,6 +33,14 @@ class Mark:
     updates: int
 
 
+def _pipelined_script(pgbench: Path, folder: Path) -> Path:
+    """Write pgbench's own transaction so that it takes one round trip. That gives the same WAL sooner."""
+    shown = subprocess.run([pgbench, "--show-script=tpcb-like"], check=True, capture_output=True, text=True)
+    path = folder / "pgbench.sql"
+    path.write_text(shown.stderr.replace("BEGIN;", "\\startpipeline\nBEGIN;") + "\\endpipeline\n")
+    return path
+
+
 def write_wal(instance: Instance, url: str, programs: Path, sizes: Sequence[int]) -> list[Mark]:
     """Return the start of pgbench's WAL, and the end of each size in MB. The server keeps all of it."""
     pgbench = programs / "pgbench"
@@ -46,6 +54,7 @@ def write_wal(instance: Instance, url: str, programs: Path, sizes: Sequence[int]
         ((lsn, now),) = conn.execute(POSITION)
         marks, updates = [Mark(lsn, now, 0)], 0
         options = [f"--client={CLIENTS}", "--protocol=prepared", "--no-vacuum", "--time=86400"]
+        options += [f"--scale={SCALE}", f"--file={_pipelined_script(pgbench, instance.home)}"]
         with subprocess.Popen([pgbench, *options, url], stdout=subprocess.DEVNULL) as load:
             try:
                 for size in sizes:

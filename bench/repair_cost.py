@@ -2,7 +2,7 @@
 
     python -m bench.repair_cost [--other CHECKOUT] [--parts NAME ...] [--sizes MB ...] [--json FILE]
 
-The checkouts share one instance and this environment's packages, so they need the same migrations. Each
+The checkouts share one instance and this environment's packages, with this checkout's tables. Each
 repair runs once. If one fails, the others still run. bench/README.md describes the parts.
 """
 

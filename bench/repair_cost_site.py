@@ -24,6 +24,7 @@ from tests import servers
 from tests.environment import HOME
 from tests.proxy import Proxy
 from tests.waiting import until
+from tests.workers import CHECKOUT
 
 MAJOR = 17
 BYTECODE = HOME / "bytecode"  # A checkout's own cache may be missing or read-only, which would slow it down.
@@ -118,6 +119,7 @@ def new_site(checkout: Path, *statements: str, delay: float = 0) -> Iterator[Sit
             proxy = stack.enter_context(DelayingProxy(port, delay))
             url = url.replace(f":{port}/", f":{proxy.port}/")
         instance = stack.enter_context(new_instance(checkout, PYTHONPYCACHEPREFIX=str(BYTECODE)))
+        replace(instance, checkout=CHECKOUT).run("migrate")
         with instance.working():
             instance.protect(url)
         own = embedded.ensure(instance.home)

@@ -31,6 +31,9 @@ from tests import servers
 
 BASELINE = "pg_waldump"
 SEARCH, QUIET, HOT = "search of a quiet table", "history of a quiet table", "history of the hottest table"
+TEXT = "text in all tables"
+TEXT_AIM = 3  # relative to the hottest table's history
+PREVIEW_AIM = 2  # relative to the revert, which lists no nearby transactions
 CPU_AIMS = {SEARCH: 2, QUIET: 2, HOT: 6}
 MEMORY_AIM, GROWTH_AIM = 500, 1.2
 ACCOUNTS = "aid<=100"
@@ -55,6 +58,7 @@ class Revert:
     size: int
     seconds: float
     scratch: int
+    preview: float
 
 
 @dataclass
@@ -72,10 +76,16 @@ class Trial:
 
     def compare(self, idle: float) -> list[Line]:
         """`idle` is the worker's memory before its first history, in MB."""
-        ways = {BASELINE: self._dump, SEARCH: self._search, QUIET: self._quiet, HOT: self._hot}
+        ways = {
+            BASELINE: self._dump,
+            SEARCH: self._search,
+            QUIET: self._quiet,
+            HOT: self._hot,
+            TEXT: self._text,
+        }
         lines: list[Line] = []
         for way, run in ways.items():
-            seconds, memory = self._measure(run, on_worker=way in (QUIET, HOT))
+            seconds, memory = self._measure(run, on_worker=way in (QUIET, HOT, TEXT))
             baseline = lines[0].cpu if lines else seconds
             lines.append(
                 Line(
@@ -95,7 +105,11 @@ class Trial:
                 "enqueue_repair", "source", "--transaction", self.newest, "--yes", "--wait"
             )
         _require(self._query("SELECT name FROM plans WHERE id = %s", [self.end.updates]) == ("pro",))
-        return Revert(self.size, round(job_seconds(job), 1), round(max(samples) / MB))
+        self.instance.run("undo", job["id"], "--yes")
+        preview = self.instance.result("repair", "source", "--transaction", self.newest, "--preview")
+        _require(bool(preview["repair"]["result"]["nearby"]["others"]))
+        scratch = round(max(samples) / MB)
+        return Revert(self.size, round(job_seconds(job), 1), scratch, round(job_seconds(preview), 1))
 
     def _measure(self, run: Callable[[], None], *, on_worker: bool) -> tuple[float, float]:
         """Return the CPU time of a command and of any job that it starts, and the worker's peak in MB."""
@@ -118,14 +132,17 @@ class Trial:
         self.newest = json.loads(lines[0])["id"]
 
     def _quiet(self) -> None:
-        _require(self._history("plans", "name=free") == self.end.updates)
+        _require(self._history("plans", "--where=name=free") == self.end.updates)
 
     def _hot(self) -> None:
         fewest, most = self._query(UPDATES, {"end": self.end.time})
-        _require(0 < fewest <= self._history("pgbench_accounts", ACCOUNTS) <= most)
+        _require(0 < fewest <= self._history("pgbench_accounts", f"--where={ACCOUNTS}") <= most)
+
+    def _text(self) -> None:
+        _require(self._history("", "--search=FREE") == self.end.updates)
 
     def _history(self, table: str, condition: str) -> int:
-        job = self.instance.result("row_history", *self._options(table), "--where", condition, "--wait")
+        job = self.instance.result("row_history", *self._options(table), condition, "--wait")
         _require(job["history"]["complete"])
         return len(job["history"]["entries"])
 
@@ -153,6 +170,11 @@ def measure(trials: list[Trial], version: str, file: Path | None) -> None:
         aims += [at_most(f"{way} / {BASELINE} at {line.size:,} MB", line.ratio, limit, "x") for line in own]
         growth = (own[-1].cpu / own[-1].size) / (own[0].cpu / own[0].size)
         aims.append(at_most(f"{way} per MB, largest / smallest size", growth, GROWTH_AIM, "x"))
+    for revert in reverts:
+        seconds = {line.way: line.cpu for line in lines if line.size == revert.size}
+        at_size = f"at {revert.size:,} MB"
+        aims.append(at_most(f"{TEXT} / {HOT} {at_size}", seconds[TEXT] / seconds[HOT], TEXT_AIM, "x"))
+        aims.append(at_most(f"preview / revert {at_size}", revert.preview / revert.seconds, PREVIEW_AIM, "x"))
     sections = [
         Section("Reading", lines, "CPU seconds, and the worker's growth in MB."),
         Section("Reverting one row", reverts, "Sizes are in MB."),
