@@ -84,6 +84,7 @@ class HistoryEntry(BaseModel):
     changes: list[HistoryChange]
     by_pgbr: bool = Field(description="It was a repair or a table restore, which has Undo instead.")
     reverted_by: str | None = Field(description="The ID of the job that has reverted it, wholly or in part.")
+    partly_reverted: bool
 
 
 class HistoryGap(BaseModel):

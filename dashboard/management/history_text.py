@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
+
+from django.contrib.auth.models import User
 
 from dashboard.management.text import format_time, printable
 from jobs.models import Database
-from jobs.pitr.points.recovery_points import table_pattern
 from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.pitr.servers import default_targets, name_on_server
 from jobs.row_history.display import Excerpt, changed_values, describe_counts, excerpt
@@ -62,26 +63,31 @@ def format_coverage(result: StoredHistory) -> Iterator[str]:
         when = " to ".join(dict.fromkeys(map(format_exact_time, (gap.start, gap.end))))
         if gap.transaction:
             when += f", transaction {gap.transaction}"
-        yield f"  {when}: {printable(str(gap))}"
         if gap.point:
-            recovery = recovery_command(result.database, gap.point, gap.tables or [history.table])
-            yield f"    To replace the present rows with those from just before, run `{recovery}`."
+            when += f", recovery point {gap.point}"
+        yield f"  {when}: {printable(str(gap))}"
     for note in history.notes:
         yield f"note: {printable(note)}"
 
 
-def recovery_command(database: Database, point: str, tables: Sequence[str]) -> str:
-    words = [database.name, "--before", point, "--into", database.name]
-    for name in tables:
-        schema, _, table = name.partition(".")
-        words += ["--table", table_pattern(schema, table)]
-    return escape_controls(f"{command('recover')} {shlex.join(words)}")
+def format_recovery(database: Database, point_id: str, user: User) -> Iterator[str]:
+    """Yield the command that brings back the tables which were lost at a recovery point, with its cost."""
+    from jobs.requests.guide.going_back import recovery_before  # It would slow every command that waits.
+
+    proposal = recovery_before(database, point_id, by=user)
+    if proposal is None:
+        return
+    words = [database.name, "--at", proposal.time, "--into", database.name]
+    for table in proposal.tables:
+        words += ["--table", table]
+    yield escape_controls(f"To take back {proposal.title}, run `{command('recover')} {shlex.join(words)}`.")
+    yield printable(" ".join([f"What is lost: {proposal.loss}", *proposal.warnings]))
 
 
 def _format_entry(entry: Entry, *, names_tables: bool) -> Iterator[str]:
     author = " (by pgbr)" if entry.by_pgbr else ""
     if entry.reverted_by:
-        author = f" (reverted by job {entry.reverted_by})"
+        author = f" ({'partly ' if entry.partly_reverted else ''}reverted by job {entry.reverted_by})"
     yield f"{format_time(entry.time)}  {entry.transaction}  {describe_counts(entry)}{author}"
     for change in entry.changes:
         key = ", ".join(f"{name}={_literal(excerpt(value))}" for name, value in change.key.items())

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
 from typing import Any
 
 from dashboard.management.base import JobCommand
-from dashboard.management.history_text import format_history
+from dashboard.management.history_text import format_history, format_recovery
 from dashboard.management.text import format_table, printable
 from jobs.errors import ServiceError
 from jobs.history.listing import JobView
@@ -26,6 +26,7 @@ class RowsCommand(JobCommand):
 
     _values: RowValues | None = None
     _history: StoredHistory | None = None
+    _recovery: Sequence[str] = ()
 
     def shows_rows(self, options: Mapping[str, Any]) -> bool:
         return bool(options["wait"])
@@ -38,6 +39,9 @@ class RowsCommand(JobCommand):
         if view.subject.kind.mode == ROW_HISTORY and view.status == Status.COMPLETED:
             user = self.acting_user(options)
             self._history = view_history(find_history(user, view.id), by=user)
+            points = [gap.point for gap in self._history.history.gaps if gap.point]
+            if points and not options["json"]:
+                self._recovery = list(format_recovery(self._history.database, points[0], user))
         super().report(view, options)
 
     def job_as_dict(self, view: JobView) -> dict[str, Any]:
@@ -47,7 +51,7 @@ class RowsCommand(JobCommand):
 
     def format_result(self, view: JobView) -> str:
         if self._history:
-            return "\n".join(format_history(self._history))
+            return "\n".join([*format_history(self._history), *self._recovery])
         lines = [super().format_result(view)]
         report, values = recorded_report(view.repair), self._values
         if values:

@@ -8,6 +8,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from dashboard.management.repeated_options import CommaSeparated
+from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.report import KINDS
 
 IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
@@ -41,6 +42,17 @@ def given_selection(options: Mapping[str, Any]) -> dict[str, Any]:
         "only": options["only"] or (),
         "exact_values": options["exact_values"],
     }
+
+
+def policy_options(repair: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the options that repeat a job's choices about conflicts and kept tables in another preview."""
+    for name, choice in CHOICES.items():
+        if name == "groups" or not repair.get(name):
+            continue
+        if choice.is_switch:
+            yield f"--{choice.flag}"
+        else:
+            yield from (f"--{choice.flag}={value}" for value in repair[name])
 
 
 def transaction_options(ids: Sequence[str]) -> Iterator[str]:

@@ -133,14 +133,14 @@ def _format_repair(view: JobView) -> list[str]:
 
 
 def _format_nearby(view: JobView, nearby: Nearby) -> list[str]:
-    from dashboard.management.repair_selection import transaction_options
+    from dashboard.management.repair_selection import policy_options, transaction_options
 
     lines = []
     if nearby.related:
         repair = view.repair or {}
         server = (view.recovery or {})["server"]
         ids = transaction_options([*repair["transactions"], *nearby.closest_ids])
-        words = shlex.join([server, "--into", view.database, *ids, "--preview"])
+        words = shlex.join([server, "--into", view.database, *ids, *policy_options(repair), "--preview"])
         lines += ["  These unselected transactions ran within seconds, and may be part of the same action:"]
         lines += map(_format_nearby_line, nearby.closest)
         lines += [

@@ -137,8 +137,12 @@ class Incident:
         return all(part.footprint.sizes for part in self.parts)
 
     @property
+    def is_settled(self) -> bool:
+        return bool(self.restored_at or self.is_routine)
+
+    @property
     def is_open(self) -> bool:
-        return not (self.restored_at or self.is_routine or self.is_dismissed)
+        return not (self.is_settled or self.is_dismissed)
 
 
 def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> list[Incident]:

@@ -23,7 +23,7 @@ def rules_of(server: PitrServer) -> list[RoutineRule]:
 def mark_routine(server: PitrServer, change_id: str, *, by: User) -> list[RoutineRule]:
     """Save and return a rule for each table and kind of change of a transaction or a recovery point."""
     require_superuser(by)
-    incident = _find_incident(server, change_id)
+    incident = _find_incident(server, find_incidents([server]), change_id)
     if not incident.can_be_routine:
         raise ServiceError(
             f"The transaction {incident.id} cannot be marked as routine, because it altered a table or its "
@@ -51,7 +51,7 @@ def mark_routine(server: PitrServer, change_id: str, *, by: User) -> list[Routin
 def dismiss_alarm(server: PitrServer, change_id: str, *, by: User) -> Incident:
     """End the alarm of one incident. A later change of the same kind raises another."""
     require_superuser(by)
-    incident = _find_incident(server, change_id)
+    incident = _find_incident(server, in_bursts(find_incidents([server])), change_id)
     same = {"server": server, "timeline": incident.point.timeline}
     positions = [member.point.stop_lsn for member in incident.members]
     RecoveryPoint.objects.filter(**same, stop_lsn__in=positions).update(dismissed_at=Now())
@@ -72,8 +72,8 @@ def remove_rule(server: PitrServer, rule_id: str, *, by: User) -> RoutineRule:
     raise NotFound(f"{server.name!r} has no routine rule with this ID. It may have been removed already.")
 
 
-def _find_incident(server: PitrServer, change_id: str) -> Incident:
-    for incident in in_bursts(find_incidents([server])):
+def _find_incident(server: PitrServer, incidents: list[Incident], change_id: str) -> Incident:
+    for incident in incidents:
         if incident.has_id(change_id.strip().upper()):
             return incident
     raise NotFound(

@@ -42,6 +42,11 @@ class Entry:
     changes: list[RowChange]
     by_pgbr: bool = False
     reverted_by: str | None = None
+    partly_reverted: bool = False
+
+    @property
+    def is_reverted(self) -> bool:
+        return bool(self.reverted_by) and not self.partly_reverted
 
 
 @dataclass(frozen=True)

@@ -42,7 +42,7 @@ class StoredHistory:
     def revertible(self) -> list[str]:
         """The IDs of the listed transactions, oldest first, without those of pgbr and reverted ones."""
         entries = reversed(self.history.entries)
-        return [entry.transaction for entry in entries if not (entry.by_pgbr or entry.reverted_by)]
+        return [entry.transaction for entry in entries if not (entry.by_pgbr or entry.is_reverted)]
 
     def as_dict(self) -> dict[str, Any]:
         return _as_dict(self.history) | {"expires_at": iso_time(self.expires_at)}
@@ -91,8 +91,12 @@ def view_history(row: RestoreJob, *, by: User) -> StoredHistory:
     server, database = recorded_source(row)
     history = _from_dict(result)
     reverted = reverted_transactions(server)
-    entries = [replace(entry, reverted_by=reverted.get(entry.transaction)) for entry in history.entries]
-    return StoredHistory(server, database, query, replace(history, entries=entries), expires_at)
+    for place, entry in enumerate(history.entries):
+        if revert := reverted.get(entry.transaction):
+            history.entries[place] = replace(
+                entry, reverted_by=revert.job_id, partly_reverted=revert.is_partial
+            )
+    return StoredHistory(server, database, query, history, expires_at)
 
 
 def put_query(job_id: UUID, query: HistoryQuery) -> None:

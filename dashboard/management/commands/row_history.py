@@ -11,7 +11,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from dashboard.management.arguments import read_keys, read_moment
 from dashboard.management.base import Refused
-from dashboard.management.history_text import format_coverage, recovery_command
+from dashboard.management.history_text import format_coverage, format_recovery
 from dashboard.management.repair_rows import RowsCommand
 from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
@@ -82,8 +82,8 @@ class Command(RowsCommand):
         try:
             notices = check_order(order, by=user)
         except DroppedTable as error:
-            recovery = recovery_command(order.database, error.point.public_id, [error.point.object_name])
-            raise Refused(f"{printable(str(error))} Run `{recovery}`.") from None
+            recovery = format_recovery(order.database, error.point.public_id, user)
+            raise Refused(" ".join([printable(str(error)), *recovery])) from None
         for notice in notices:
             self.print_notice(printable(notice))
         job_id = enqueue_history(order, notices, by=user)

@@ -177,7 +177,9 @@ def change_routine(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
             incident = dismiss_alarm(server, request.POST["dismiss"], by=user)
             messages.success(request, f"The alarm is dismissed: {incident}.")
             return redirect("admin:index")
-        rules = mark_routine(server, request.POST.get("mark", ""), by=user)
+        rules = []
+        for change_id in request.POST.getlist("mark") or [""]:
+            rules += mark_routine(server, change_id, by=user)
     except USER_ERRORS as error:
         return refuse(request, server, error)
     marked = join_first(list(map(str, rules)), 3, "; ")

@@ -35,9 +35,10 @@ class RowCounts:
                 self._former[oid] = then._replace(rows=max(then.rows, 0) + added_before)
             self._present[oid] = now
 
-    def lost_by(self, oid: int, removed_files: Collection[int]) -> int | None:
+    def lost_by(self, oid: int, removed_files: Collection[int], *, is_dropped: bool) -> int | None:
         """Return None if the statistics did not know."""
         for count in (self._former.get(oid), self._present.get(oid)):
             if count and count.file in removed_files and count.rows >= 0:
                 return count.rows
-        return None
+        last = self._present.get(oid)  # A migration may have rewritten the table on its way to the drop.
+        return last.rows if is_dropped and last and last.rows >= 0 else None

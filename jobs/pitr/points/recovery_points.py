@@ -135,7 +135,9 @@ class PointFinder:
                     database_name=names.name,
                     schema_name=known.schemas.get(table.schema_oid, ""),
                     table_name=table.name,
-                    rows=self.reader.row_counts[database_oid].lost_by(oid, change.removed_files),
+                    rows=self.reader.row_counts[database_oid].lost_by(
+                        oid, change.removed_files, is_dropped=kind == PointKind.DROP_TABLE
+                    ),
                 )
                 if oid in parents:
                     parent = known.tables[parents[oid]]

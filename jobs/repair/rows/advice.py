@@ -5,6 +5,7 @@ It proposes only options that lose nothing. Adjusting a counter and trusting key
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,6 +14,12 @@ from jobs.repair.rows import reasons
 from jobs.repair.rows.report import Conflict, RepairReport
 from pgbr.util.text import format_names
 
+# Such as updated_at, lastModified and write_date, but not password_changed_at.
+CHANGE_TIME = re.compile(
+    r"((date|time|last|row|sys)_?)*(updated?|modified|modification|changed|edited|write|mtime)"
+    r"(_?(at|on|date|time|timestamp|ts|unix|epoch|ms|utc|gmt))*",
+    re.IGNORECASE,
+)
 KEEP_ADVICE = "To revert those rows except for such a column, use `--keep-column`."
 ADJUST_ADVICE = (
     "If a number is a total that later writes added to, take back only the mistake's difference with "
@@ -47,9 +54,9 @@ class Advice:
     def against_skipping(self) -> str:
         """Why skipping the conflicts would do harm, or ""."""
         report = self.report
-        restores = any(table.inserted or table.updated or table.added_columns for table in report.tables)
         deletes = any(table.deleted for table in report.tables)
-        if deletes and not restores and any(one.template not in OF_INSERTS for one in report.conflicts):
+        misses_rows = any(one.template not in OF_INSERTS for one in report.conflicts)
+        if deletes and misses_rows and not self._restores_anything():
             return ONLY_DELETES
         if report.needed:
             return LEAVES_OUT.format(format_names(report.needed))
@@ -102,6 +109,14 @@ class Advice:
             yield from dict.fromkeys(self.remedy(one) for one in self.remaining if not one.columns)
         elif self.remaining:
             yield SKIP_ADVICE if report.has_changes else "No other row needs a change."
+
+    def _restores_anything(self) -> bool:
+        """The time of a last change does not count. Only a preview's groups show that."""
+        rows = sum(one.inserted + one.updated + len(one.added_columns) for one in self.report.tables)
+        for group in self.report.groups:
+            if group.columns and all(map(CHANGE_TIME.fullmatch, group.columns)):
+                rows -= group.rows - group.conflicts - group.unchanged
+        return rows > 0
 
     def _is_resolved(self, conflict: Conflict) -> bool:
         return bool(conflict.columns) and self.change_times(conflict) == conflict.columns

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator, Sequence
+from itertools import product
 
 from jobs.repair.rows import catalog, reasons
+from jobs.repair.rows.advice import CHANGE_TIME
 from jobs.repair.rows.catalog import LiveColumn, Reference
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.column_types import is_number
@@ -21,12 +23,6 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-# Such as updated_at, lastModified and write_date, but not password_changed_at.
-CHANGE_TIME = re.compile(
-    r"((date|time|last|row|sys)_?)*(updated?|modified|modification|changed|edited|write|mtime)"
-    r"(_?(at|on|date|time|timestamp|ts|unix|epoch|ms|utc|gmt))*",
-    re.IGNORECASE,
-)
 TIME_NAME = re.compile(r".*(_at|At|_ts|[Uu]nix|[Ee]poch|[Tt]imestamp)(_?ms)?")
 NEAR_SECONDS = 5 * 365 * 86400
 MAX_PATHS = 100
@@ -64,9 +60,11 @@ def _holds_time(session: Session, staged: Staged, column: LiveColumn) -> bool:
     if TIME_NAME.fullmatch(column.name):
         return True
     name = quote_identifier(column.name)
-    ((lowest,),) = session.execute(f"SELECT min({name}) FROM {staged.plan} WHERE {name} <> 0")
-    units = (1, 10**3, 10**6, 10**9)
-    return any(abs(float(lowest or 0) / unit - time.time()) < NEAR_SECONDS for unit in units)
+    (ends,) = session.execute(f"SELECT min({name})::numeric, max({name})::numeric FROM {staged.plan}")
+    for number, unit in product(filter(None, ends), (1, 10**3, 10**6, 10**9)):
+        if abs(float(number) / unit - time.time()) < NEAR_SECONDS:
+            return True
+    return False
 
 
 def needed_tables(session: Session, tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.db.models import Q, QuerySet
 from django.utils import timezone
@@ -21,6 +21,11 @@ from jobs.models.history import PREVIEW, REPAIR
 from jobs.pitr.recovery.times import format_time
 from jobs.repair.rows.report import RepairReport
 from pgbr.invocation import command
+
+
+class Revert(NamedTuple):
+    job_id: str
+    is_partial: bool
 
 
 def transactions_of(repair: Mapping[str, Any]) -> tuple[str, ...]:
@@ -49,13 +54,17 @@ def same_repairs(row: RestoreJob) -> QuerySet[RestoreJob]:
     return others.filter(Q(id=origin) | Q(repair__preview_id=origin))
 
 
-def reverted_transactions(server: PitrServer) -> dict[str, str]:
-    """Return the ID of the job that has reverted each of a server's transactions, wholly or in part."""
-    found: dict[str, str] = {}
+def reverted_transactions(server: PitrServer) -> dict[str, Revert]:
+    """Return the job that has reverted each of a server's transactions, wholly or in part."""
+    found: dict[str, Revert] = {}
     for job in _repairs(Q(recovery__server_id=str(server.pk))):
         repair = job.repair or {}
-        if _is_in_effect(job) and RepairReport.from_dict(repair["result"]).has_changes:
-            found |= dict.fromkeys(transactions_of(repair), str(job.id))
+        if not _is_in_effect(job):
+            continue
+        report = RepairReport.from_dict(repair["result"])
+        if report.has_changes:
+            revert = Revert(str(job.id), _is_partial(repair, report) or job.undone_at is not None)
+            found |= dict.fromkeys(transactions_of(repair), revert)
     return found
 
 
@@ -95,13 +104,17 @@ def refuse_applied(other: RestoreJob, report: RepairReport) -> None:
     if transactions_of(repair):
         done = "reverted this transaction" if repair["transaction"] else "reverted some of these transactions"
     message = f"Job {other.id} has already {done}."
-    is_partial = report.conflicts or report.left_out or repair.get("keep_tables") or repair.get("groups")
+    is_partial = _is_partial(repair, report)
     if is_partial:
         message += f" It skipped some rows. {advice_for_rest(other)}"
     if is_partial and other.kept_name:
         undo = command(f"undo {other.id}")
         message += f" If nobody has used its rows since, you can instead first take it back with `{undo}`."
     raise Conflict(message)
+
+
+def _is_partial(repair: Mapping[str, Any], report: RepairReport) -> bool:
+    return bool(report.conflicts or report.left_out or repair.get("keep_tables") or repair.get("groups"))
 
 
 def advice_for_rest(row: RestoreJob) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 
 from django.contrib.auth.models import User
@@ -19,6 +19,7 @@ from jobs.models import BackupJob, Database, PitrServer
 from jobs.models.history import Proof
 from jobs.models.scope_queries import has_data, is_full
 from jobs.pitr.moved_databases import server_left_by
+from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.servers import name_on_server, server_covering
 from jobs.pitr.windows import Chain, chains_of, is_recoverable, windows_of
@@ -117,6 +118,12 @@ class Evidence:
         if joined:
             found = in_bursts(found)
         return sorted(found, key=lambda each: (not each.has_id(selected), not each.is_open, each.is_repeat))
+
+    def unlogged_loss(self, since: datetime) -> str:
+        """Return a sentence about unlogged tables, unless the database has had none since a time."""
+        if self.server and self.name in fully_logged_databases(self.server, since):
+            return ""
+        return " Unlogged tables come back empty."
 
     def backup_warnings(self, backup: BackupJob) -> list[str]:
         """Return the reasons why a backup may bring back less than everything up to its time."""

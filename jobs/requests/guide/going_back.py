@@ -8,23 +8,27 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from django.contrib.auth.models import User
 from django.utils import timezone
 
 from jobs.alarms.incidents import Incident
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.registration import interactive_session
 from jobs.errors import ServiceError
+from jobs.models import Database
 from jobs.pitr.points.recovery_points import table_pattern
 from jobs.pitr.transactions.naming import Namer
 from jobs.repair.rows import catalog
 from jobs.repair.rows.key_columns import numbered_key
 from jobs.repair.rows.links import read_links
 from jobs.repair.rows.staging import has_rows
+from jobs.requests.guide.counts import read_live_counts
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import REPLACES, Proposal, clock
-from jobs.requests.guide.steps import WAL_ERRORS, Steps, commits_between
+from jobs.requests.guide.steps import WAL_ERRORS, Steps, commits_between, read_steps
 from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.undo_names import is_undo_table
@@ -36,13 +40,13 @@ from pgbr.util.text import format_names, join_first, pluralize
 AFTERWARDS = "Sequences are advanced. Afterwards, the job's page offers to bring the later rows back."
 
 
-def whole_database(steps: Steps) -> Proposal:
+def whole_database(evidence: Evidence, steps: Steps) -> Proposal:
     until = steps.just_before
     return Proposal(
         "recovery",
         f"The whole database as it was before {clock(until)}",
         REPLACES,
-        f"Everything that was written after {clock(until)}, in all tables.",
+        f"Everything that was written after {clock(until)}, in all tables.{evidence.unlogged_loss(until)}",
         until,
         steps.warnings,
         time=until.isoformat(),
@@ -52,27 +56,41 @@ def whole_database(steps: Steps) -> Proposal:
 
 
 def lost_tables(steps: Steps, title: str) -> Proposal:
-    """The record of migrations goes back only if all definitions do. Otherwise, it would hide the rest."""
-    tables = steps.lost
+    tables = list(steps.lost)
     warnings = list(steps.warnings)
-    if steps.altered:
+    staying = steps.altered | steps.migrations.difference(tables)
+    if steps.takes_back_record:
+        tables += sorted(staying)
+    elif staying:
         warnings.append(
-            f"The changed definitions of {_names(steps.altered)} stay as they are, and so does any record of "
-            "migrations. Recovering the whole database takes those back too."
+            f"The same burst changed {_names(staying)}. Those changes stay, unless you recover the whole "
+            "database."
         )
-    else:
-        tables = [*tables, *sorted(steps.migrations.difference(tables))]
-    return replace(
-        whole_database(steps),
-        title=title,
-        method=f"Recover {_names(tables)} to before their first change. Other tables are not changed.",
-        loss=f"Any rows that were written to these tables after {clock(steps.intact_until)}.",
-        until=steps.intact_until,
-        time=steps.intact_until.isoformat(),
-        warnings=warnings,
+    until = steps.tables_time
+    return Proposal(
+        "recovery",
+        title,
+        f"Recover {_names(tables)} to before their first change. Other tables keep their present rows.",
+        f"Any rows that were written to these tables after {clock(until)}.",
+        until,
+        warnings,
+        time=until.isoformat(),
         mode="existing",
         tables=[table_pattern(*table) for table in tables],
+        steps=steps.steps,
     )
+
+
+def recovery_before(database: Database, point_id: str, *, by: User) -> Proposal | None:
+    """Return the recovery of all tables that a recovery point's burst has lost, unless they are back."""
+    evidence = Evidence(database, by)
+    for incident in evidence.recoverable(point_id, joined=True):
+        if incident.has_id(point_id) and not incident.restored_at:
+            with suppress(*WAL_ERRORS):
+                evidence.live = read_live_counts(database, count=False)
+            steps = read_steps(evidence, incident)
+            return lost_tables(steps, str(incident)) if steps.lost else None
+    return None
 
 
 @dataclass(frozen=True)
@@ -85,19 +103,20 @@ class Reset:
 
 def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | None:
     # A partitioned table has no count. One that was empty has lost no keys.
-    filled = {(point.schema_name, point.table_name) for point in incident.points if point.rows != 0}
+    filled = {(one.schema_name, one.table_name): one.rows or 0 for one in incident.points if one.rows != 0}
     if not any(".".join(table) in (evidence.live or ()) for table in filled):
         return None
     try:
         with interactive_session(conninfo_for(evidence.database)) as session, read_only_transaction(session):
-            reused = [one for one in queries.find_tables(session, filled) if _has_first_key(session, one)]
+            live = queries.find_tables(session, filled)
+            reused = [table for table in live if _has_old_key(session, table, filled[table.key])]
             if not reused:
                 return None
-            is_whole = bool(steps.altered) or _is_referred_to(session, reused, steps.lost)
+            is_whole = _is_referred_to(session, reused, steps.lost)
     except WAL_ERRORS as error:
         evidence.notes.append(f"pgbr could not check whether new rows have taken old keys. {error}")
         return None
-    proposal = whole_database(steps) if is_whole else lost_tables(steps, "")
+    proposal = whole_database(evidence, steps) if is_whole else lost_tables(steps, "")
     if not is_whole and len(steps.lost) == len(proposal.tables) and starts_alone(incident, steps):
         proposal = replace(proposal, point=incident.point, time="")
     reason = f"New rows have taken old keys of {_names([table.key for table in reused])}."
@@ -113,22 +132,27 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
     loss = f"{proposal.loss} So far, that is {pluralize(written.total(), 'written row')}: {tables}."
     if lost:
         loss += f" About {pluralize(lost, 'lost row')} would come back."
-    return Reset(replace(proposal, loss=loss), written.total() < lost)
+    is_counted = not (is_whole and evidence.unlogged_loss(steps.just_before))
+    return Reset(replace(proposal, loss=loss), is_counted and written.total() < lost)
 
 
 def starts_alone(incident: Incident, steps: Steps) -> bool:
     """Return whether one recovery point stands for the time and for all tables."""
-    return len(incident.members) == 1 and steps.intact_until == incident.just_before
+    return len(incident.members) == 1 and steps.tables_time == incident.just_before
 
 
-def _has_first_key(session: Session, table: queries.Table) -> bool:
-    """Return whether a row has the first number of the key's sequence, which has therefore started again."""
+def _has_old_key(session: Session, table: queries.Table, lost_rows: int) -> bool:
+    """Return whether a row has one of the first numbers of the key's sequence, which must have started again.
+
+    Only half of the `lost_rows` count, because the estimate can be too high.
+    """
     live = catalog.describe(session, table)
     key = numbered_key(session, live)
     if key is None:
         return False
     start = f"SELECT seqstart FROM pg_sequence WHERE seqrelid = {key.oid}"
-    return has_rows(session, f"{live.source} l WHERE {key.number('l')} = ({start})")
+    first_numbers = f"BETWEEN ({start}) AND ({start}) + {max(lost_rows // 2 - 1, 0)}"
+    return has_rows(session, f"{live.source} l WHERE {key.number('l')} {first_numbers}")
 
 
 def _is_referred_to(session: Session, reused: list[queries.Table], lost: list[RelationKey]) -> bool:

@@ -36,7 +36,7 @@ WAL_ERRORS = (ServiceError, PgToolsError, StoreError, CannotDecrypt)
 DEFINED_BY = """
 SELECT DISTINCT attrelid FROM (
     SELECT attrelid, xmin FROM pg_attribute UNION ALL SELECT conrelid, xmin FROM pg_constraint
-    UNION ALL SELECT indrelid, xmin FROM pg_index
+    UNION ALL SELECT indrelid, xmin FROM pg_index UNION ALL SELECT typrelid, xmin FROM pg_type
 ) AS definitions WHERE attrelid = ANY (%s::oid[]) AND xmin::text::bigint = ANY (%s::bigint[])
 """
 
@@ -45,9 +45,9 @@ SELECT DISTINCT attrelid FROM (
 class Steps:
     """A burst's transactions, oldest first.
 
-    `lost` are the tables that existed before it, and that it dropped or emptied. `altered` are other tables
-    whose definitions it changed. `migrations` are the records of migrations that it wrote to. Those and the
-    lost tables were `intact_until` a time, and going back further would only lose more of their rows.
+    `lost` are the tables that existed before it, and that it dropped or emptied. They were `intact_until` a
+    time, and going back further would only lose more of their rows. `altered` are the other tables that its
+    transactions changed. `migrations` are the records of migrations that it wrote to.
     """
 
     steps: list[Step]
@@ -56,6 +56,19 @@ class Steps:
     altered: set[RelationKey] = field(default_factory=set)
     migrations: set[RelationKey] = field(default_factory=set)
     warnings: list[str] = field(default_factory=list)
+    applies_migrations: bool = False
+
+    @property
+    def takes_back_record(self) -> bool:
+        """Whether it unapplied migrations, and the lost tables bring all of their effects back.
+
+        Otherwise, an earlier record would hide a wrong definition, or make a migration run twice.
+        """
+        return bool(self.migrations) and not (self.altered or self.applies_migrations)
+
+    @property
+    def tables_time(self) -> datetime:
+        return self.just_before if self.takes_back_record else self.intact_until
 
     @property
     def just_before(self) -> datetime:
@@ -66,7 +79,7 @@ def read_steps(evidence: Evidence, incident: Incident) -> Steps:
     """If the WAL cannot be read, return the recorded transactions with a warning."""
     reader = _StepReader(evidence, incident)
     try:
-        return reader.describe(reader.read() if incident.is_open else [])
+        return reader.describe([] if incident.is_settled else reader.read())
     except WAL_ERRORS as error:
         found = reader.describe([])
         found.warnings.append(
@@ -114,7 +127,7 @@ class _StepReader:
         for oid, table in self._namer.known.tables.items():
             if table.name in MIGRATION_TABLES:
                 self._migration_files |= dict.fromkeys(table.files, self._names[oid])
-        self._settled = {each.point.stop_lsn for each in evidence.incidents if not each.is_open}
+        self._settled = {each.point.stop_lsn for each in evidence.incidents if each.is_settled}
 
     def read(self) -> list[RowChanges]:
         """Widen the period until it has a quiet time at each end."""
@@ -162,10 +175,12 @@ class _StepReader:
                 found.altered.update(self._names[oid] for oid in redefined)
             for file in self._migration_files.keys() & commit.files:
                 found.migrations.add(self._migration_files[file])
+                found.applies_migrations |= commit.files[file].keys() != {"deleted"}
+            found.altered.update((one.schema, one.table) for one in self._namer.describe(0, commit).tables)
             if commit.lsn not in self._members:
                 step = self._step(commit, redefined)
                 found.steps.append(step)
-                if found.migrations or redefined & self._lost.keys():
+                if redefined & self._lost.keys():
                     found.intact_until = min(found.intact_until, step.just_before)
         for member in self._members.values():
             effect = member.transaction.summary if member.transaction else str(member)
@@ -176,11 +191,11 @@ class _StepReader:
         found.altered.update(self._names[oid] for oid in self._last_defined_by(commits))
         found.steps.sort(key=lambda step: step.time)
         found.lost = list(dict.fromkeys(name for oid, name in self._lost.items() if oid not in created))
-        found.altered -= set(self._lost.values())
+        found.altered -= {*self._lost.values(), *found.migrations}
         return found
 
     def _last_defined_by(self, commits: list[RowChanges]) -> list[int]:
-        """Return the live tables that got a column, a constraint or an index from these commits."""
+        """Return the live tables to which these commits gave a name, a column, a constraint or an index."""
         oids: set[int] = set()
         xids: list[int] = []
         for commit in commits:

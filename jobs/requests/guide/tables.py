@@ -121,7 +121,8 @@ def _for_incident(evidence: Evidence, incident: Incident, situation: Situation) 
     steps = read_steps(evidence, incident)
     proposals = list(_for_burst(evidence, incident, steps, situation))
     # A revert of a transaction that emptied and refilled a table removes the rows that took the keys.
-    if incident.is_open and not proposals[0].transaction and (reset := find_reset(evidence, incident, steps)):
+    may_be_reset = not (incident.is_settled or proposals[0].transaction)
+    if may_be_reset and (reset := find_reset(evidence, incident, steps)):
         proposals = [each for each in proposals if each.job != "recovery"]
         proposals.insert(0 if reset.loses_less else 1, reset.proposal)
     yield from proposals
@@ -146,7 +147,7 @@ def _for_burst(
     remaining = [part for part in incident.parts if not steps.lost or set(part.tables) - set(steps.lost)]
     for part in remaining[:MAX_EACH]:
         yield next(_for_member(evidence, part, situation))
-    yield whole_database(steps)
+    yield whole_database(evidence, steps)
 
 
 def _for_member(evidence: Evidence, incident: Incident, situation: Situation) -> Iterator[Proposal]:

@@ -14,7 +14,6 @@ from jobs.alarms.routine import ONE_ACCIDENT
 from jobs.models import BackupJob
 from jobs.models.history import Proof
 from jobs.models.pitr import CatalogNames, PointKind
-from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.windows import merged_windows
 from jobs.requests.guide.counts import NOTICED_WITHIN, taken_at
 from jobs.requests.guide.evidence import Evidence
@@ -23,7 +22,6 @@ from jobs.requests.guide.steps import read_steps
 from pgbr.util.text import first_of, join_first
 
 MAX_INCIDENTS = 3
-UNLOGGED = " Unlogged tables come back empty."
 METHODS = {
     Situation.DATABASE: REPLACES,
     Situation.SERVER: "Create the database and its missing roles on the new server. If it exists there and "
@@ -62,7 +60,7 @@ class _Planner:
             found[0] = replace(found[0], is_one_of_several=True)
         if self.evidence.server:
             earliest = min(window.start for window in merged_windows(self.evidence.chains))
-            loss = f"Everything that was written after that time.{self._unlogged(earliest)}"
+            loss = f"Everything that was written after that time.{self.evidence.unlogged_loss(earliest)}"
             typed = Proposal(
                 "recovery", "Enter a time", METHODS[self.situation], loss, mode=self.mode or "replace"
             )
@@ -163,7 +161,7 @@ class _Planner:
             yield self._recovery("The latest stored state", end)
 
     def _recovery(self, title: str, until: datetime) -> Proposal:
-        method, loss = METHODS[self.situation], _loss(until) + self._unlogged(until)
+        method, loss = METHODS[self.situation], _loss(until) + self.evidence.unlogged_loss(until)
         return Proposal(
             "recovery",
             title,
@@ -174,13 +172,6 @@ class _Planner:
             time=until.isoformat(),
             mode=self.mode,
         )
-
-    def _unlogged(self, since: datetime) -> str:
-        """Return a sentence about unlogged tables, unless the database has had none since a time."""
-        server = self.evidence.server
-        if server and self.evidence.name in fully_logged_databases(server, since):
-            return ""
-        return UNLOGGED
 
     def _included(self, moment: datetime) -> list[str]:
         """Return a warning for each recent incident whose damage the database had at a time."""

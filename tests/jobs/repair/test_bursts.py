@@ -77,7 +77,10 @@ def test_the_recommendation_restores_the_definitions_and_the_record_of_migration
     shop.run("UPDATE django_site SET name = 'later'")
     page = proposals(shop, root)
     assert "Deleted 1 row from django_migrations" in page.text
-    assert len(alarms(root)) == 1
+    (alarm,) = alarms(root)
+    if application == "redirects":  # The proposal must outlive its alarm.
+        root.post(reverse("pitr-routine", args=[shop.server.pk]), {"dismiss": alarm})
+        page = proposals(shop, root)
     submit(root, review(root, page), step="go", word="shop")
     complete_queued()
     assert shop.run(DEFINITIONS) == before
@@ -117,13 +120,24 @@ def test_going_back_is_recommended_after_a_flush_and_later_rows_can_follow(repai
     assert shop.run("SELECT old_path FROM django_redirect") == ["/a"]
 
 
-def test_the_record_of_migrations_stays_if_a_changed_definition_stays(repairs):
-    shop, root = django_site(repairs)
-    shop.run("ALTER TABLE auth_group ALTER name DROP NOT NULL; DROP TABLE django_redirect")
-    shop.run("DELETE FROM django_migrations WHERE app = 'redirects'")
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE groups ALTER name DROP NOT NULL; DELETE FROM schema_migrations",
+        "ALTER TABLE groups RENAME TO teams; DELETE FROM schema_migrations",
+        "UPDATE groups SET name = name || '!'; DELETE FROM schema_migrations",
+        "INSERT INTO schema_migrations VALUES (2)",
+    ],
+)
+def test_the_record_of_migrations_stays_if_an_effect_may_stay(repairs, change):
+    shop = repairs.start("""
+        CREATE TABLE groups (name text NOT NULL); INSERT INTO groups VALUES ('a'); CREATE TABLE lost (id int);
+        CREATE TABLE schema_migrations AS SELECT 1 AS version""")
+    root = guided(shop, "SELECT 1")
+    shop.run(f"{change}; DROP TABLE lost")
     page = proposals(shop, root)
-    assert "The changed definitions of public.auth_group stay" in page.text
-    assert fields(review(root, page))["tables"] == "public.django_redirect"
+    assert "Those changes stay" in page.text
+    assert fields(review(root, page))["tables"] == ["public.lost"]
 
 
 def test_going_back_is_not_recommended_if_more_was_written_than_lost(repairs):
@@ -163,6 +177,19 @@ def test_a_burst_has_one_immediate_alarm_that_can_be_dismissed_without_a_rule(st
     streamed.server.enabled_at = started
     streamed.server.save(update_fields=["enabled_at"])
     assert len(alarms(root)) == 1
+
+
+def test_a_reset_is_noticed_without_its_first_key_and_a_rule_covers_one_transaction(repairs, call):
+    shop = repairs.start("""
+        CREATE TABLE tags (id serial PRIMARY KEY); INSERT INTO tags SELECT FROM generate_series(1, 50);
+        CREATE TABLE invoices (); ANALYZE""")
+    root = guided(shop, "SELECT 1")
+    shop.run("TRUNCATE tags RESTART IDENTITY")
+    shop.run("DROP TABLE invoices")
+    shop.run("SELECT nextval('tags_id_seq'); INSERT INTO tags DEFAULT VALUES")
+    assert "Go back to before:" in proposals(shop, root).text
+    call("routine_changes", "shop", "--mark", shop.point("truncate").public_id)
+    assert alarms(root) == [shop.point("drop_table").public_id]
 
 
 def test_only_a_superusers_new_channel_has_large_changes_preselected(db, superuser, user):

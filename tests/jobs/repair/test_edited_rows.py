@@ -1,7 +1,5 @@
 """A set of transactions among the application's writes to the same rows and tables."""
 
-import re
-
 import pytest
 
 from jobs.repair import stored
@@ -14,8 +12,7 @@ from tests.jobs.pitr.recovering import run_queued
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.streamed import current_xid
-from tests.jobs.repair.test_command import advised
-from tests.jobs.repair.test_pages import apply, boxes, choose, link, submit, text, values
+from tests.jobs.repair.test_pages import apply, boxes, choose, text, values
 from tests.jobs.repair.test_set_rule import download
 from tests.jobs.repair.test_several import source as source
 
@@ -177,19 +174,16 @@ def test_preview_leads_to_the_deletes_of_a_script_that_are_not_selected(repairs)
     selected = [shop.id_of(xid, since) for xid in script]
     preview = repairs.repair(*each(*selected), "--preview")
 
-    shown = repairs.call("wait_job", str(preview.id)).out
-    assert re.findall(r"not selected also (.*) around", shown) == ["deleted 4 rows of public.orders"]
-    (job,) = repairs.call("row_history", *advised(shown, "history")[1:], "--json").objects
+    (similar,) = preview.repair["result"]["unselected"]
+    assert (similar["table"], similar["kind"], similar["rows"]) == ("public.orders", "deleted", 4)
+    options = [f"--{name}={similar[name]}" for name in ("table", "since", "until")]
+    (job,) = repairs.call("row_history", "shop", "--only=deleted", *options, "--json").objects
     run_queued()
     (job,) = repairs.call("wait_job", job["id"], "--json").objects
     missed = {entry["transaction"] for entry in job["history"]["entries"]} - set(map(str, selected))
     assert len(missed) == 4
 
-    client = browser(shop.user)
-    form = client.get(link(client.get(preview.kind.url(preview.pk)), "list all deleted rows"))
-    address = submit(client, form).url
-    run_queued()
-    page = client.get(address)
+    page = browser(shop.user).get(preview.kind.url(preview.pk))
     assert all(transaction in page.text for transaction in missed)
 
     repairs.repair(*each(*selected, *missed))

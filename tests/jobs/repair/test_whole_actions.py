@@ -31,9 +31,10 @@ INSERT INTO accounts SELECT generate_series(1, 100);
 INSERT INTO orders SELECT 'o' || id, id FROM accounts; INSERT INTO items SELECT buyer, code FROM orders
 """
 ISSUES = """
-CREATE TABLE issue (id int PRIMARY KEY, content text, comments int, updated_unix bigint, seen bigint);
+CREATE TABLE issue (id int PRIMARY KEY, content text, comments int, cost money,
+    updated_unix bigint, seen bigint);
 CREATE TABLE content_history (id int PRIMARY KEY, content text);
-INSERT INTO issue VALUES (1, 'old', 0, extract(epoch FROM now()), extract(epoch FROM now()) * 1000)
+INSERT INTO issue VALUES (1, 'old', 0, 0, extract(epoch FROM now()), extract(epoch FROM now()) * 1000)
 """
 PAGES = """
 CREATE TABLE page (id int PRIMARY KEY, path text UNIQUE, title text);
@@ -93,7 +94,8 @@ def test_the_printed_command_adds_the_children_and_grandchildren_of_a_script(rep
         shop.run(f"DELETE FROM items WHERE id = {101 - number}")  # intended
         shop.run(f"DELETE FROM orders WHERE buyer = {number}")
         accounts.append(shop.commit(f"DELETE FROM accounts WHERE id = {number}"))
-    text = printed(repairs, repairs.repair(*each(*accounts), "--preview"))
+    text = printed(repairs, repairs.repair(*each(*accounts), "--keep-column=id", "--preview"))
+    assert "--keep-column=id --preview" in text
     assert "deleted 7 rows from items" in text
     repairs.repair("--apply", follow(repairs, text, "add them with").id)
     assert shop.run("SELECT id FROM items ORDER BY id") == list(range(1, 94))
@@ -118,11 +120,21 @@ def test_the_advice_keeps_the_time_of_the_last_change_and_restores_the_text(repa
 
 def test_only_a_counter_is_offered_for_adjusting_and_is_not_ticked(repairs):
     shop = repairs.start(ISSUES)
-    mistake = shop.commit("UPDATE issue SET comments = 1, seen = seen + 1")
-    shop.run("UPDATE issue SET comments = 2, seen = seen + 1")
+    shop.run("INSERT INTO issue (id, seen) VALUES (2, 1)")
+    mistake = shop.commit("UPDATE issue SET cost = 1, seen = seen + 1")
+    shop.run("UPDATE issue SET cost = 2, seen = seen + 1")
     page = page_of(repairs, repairs.repair(*each(mistake), "--preview"))
-    assert re.findall(r'name="adjust_columns" value="(.*?)"', page) == ["public.issue.comments"]
+    assert re.findall(r'name="adjust_columns" value="(.*?)"', page) == ["public.issue.cost"]
     assert not re.search(r'name="(keep|adjust)_columns"[^>]* checked', page)
+
+
+def test_restoring_only_the_time_of_a_change_is_no_reason_to_skip(repairs):
+    shop = repairs.start(f"{ISSUES}; CREATE TABLE repo AS SELECT now() AS updated_at")
+    mistake = shop.commit("""
+        UPDATE issue SET content = 'oops'; UPDATE repo SET updated_at = now();
+        INSERT INTO content_history VALUES (1, 'old')""")
+    shop.run("UPDATE issue SET content = 'worse'")
+    assert "bring nothing back" in printed(repairs, repairs.repair(*each(mistake), "--preview"))
 
 
 def test_skipping_is_advised_only_for_a_row_that_no_other_depends_on(repairs):

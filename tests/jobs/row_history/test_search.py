@@ -115,15 +115,22 @@ def test_the_dashboard_and_the_api_leave_out_undo_tables_and_name_a_reverted_cha
 
 
 def test_the_history_of_a_dropped_table_leads_to_its_recovery(repairs, history, call):
-    shop = repairs.start(TABLES)
-    shop.run("DROP TABLE issues")
+    shop = repairs.start(f"{TABLES}; CREATE TABLE votes AS SELECT 1 AS issue_id")
+    shop.run("ALTER TABLE issues DROP stars")
+    shop.run("DROP TABLE issues, votes")
     refusal = history("--table=issues").err
     point = shop.point("drop_table").public_id
-    assert f"--before {point}" in history("--search=tromsø").out
+    assert f"recovery point {point}" in history("--search=tromsø").out
     said = call(*shlex.split(re.search(r" (recover shop .*)`", refusal)[1]), "--yes", "--wait")
     assert said.code == 0, said.err
-    assert shop.run("SELECT count(*) FROM issues") == [5]
-    assert f"--before {point}" in history("--table=issues").out
+    assert shop.run("SELECT count(stars) FROM issues, votes") == [5]
+    assert f"recovery point {point}" in history("--table=issues").out
+
+
+def test_a_transaction_with_missing_rows_is_only_partly_reverted(repairs, history):
+    shop = repairs.start(TABLES)
+    repairs.repair(*each(shop.commit("DELETE FROM issues")), "--where=id=1")
+    assert "(partly reverted by job" in history("--search=other").out
 
 
 def test_gaps_that_hide_no_match_do_not_block_the_ids(repairs, history):
