@@ -136,7 +136,7 @@ def _format_nearby(view: JobView, nearby: Nearby) -> list[str]:
     from dashboard.management.repair_selection import policy_options, transaction_options
 
     lines = []
-    if nearby.related:
+    if nearby.closest:
         repair = view.repair or {}
         server = (view.recovery or {})["server"]
         ids = transaction_options([*repair["transactions"], *nearby.closest_ids])

@@ -148,6 +148,8 @@ class Decision:
         self._remedies = []
         for name in REMEDIES:
             self._remedies += [(name, value) for value in data.getlist(name)]
+        if "adjust_counts" in data:
+            self._remedies += [("adjust_columns", name) for name in self.advice.counts]
         self.skips_conflicts = bool(data.get("skip_conflicts"))
 
     def _proposed_ids(self) -> set[str]:

@@ -88,6 +88,8 @@ def _of_later_rows(request: HttpRequest, recovery: RestoreJob) -> Start:
         raise ServiceError(f"Job {recovery.id} is not a recovery to before a drop or a truncation.")
     initial = _time_values(point.database_name, recovery.started_at)
     initial["tables"] = "\n".join(recovery.flags.get("tables") or ["*.*"])
+    if recovery.flags.get("tables"):  # Their other rows are the recovered ones, which must not change.
+        initial["only"] = ["deleted"]
     initial["database"] = recovery.database_id
     return _with_end(_of_server(point.server, point.database_name, initial), State())
 

@@ -26,7 +26,7 @@ from jobs.row_history.display import changed_values, describe_counts, excerpt
 from jobs.row_history.enqueue import check_order, enqueue_history
 from jobs.row_history.limits import DroppedTable
 from jobs.row_history.query import ALL_TABLES, HistoryQuery
-from jobs.row_history.result import Entry
+from jobs.row_history.result import Entry, RowChange
 from jobs.row_history.stored import view_history, view_query
 
 # Each ticked transaction is a field of the request, and Django accepts at most 1,000.
@@ -113,14 +113,20 @@ def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         "result": result,
         "history": result.history,
         "page": page,
-        "entries": list(map(_entry_context, page)),
+        "entries": [_entry_context(entry, is_search=bool(result.query.search)) for entry in page],
         "can_revert": bool(result.revertible) or any(gap.transaction for gap in result.history.gaps),
     }
 
 
-def _entry_context(entry: Entry) -> dict[str, Any]:
+def _rank(change: RowChange) -> tuple[bool, bool, int]:
+    """Most rows are folded, so deleted ones with a short title come first, and unchanged ones last."""
+    return not change.old, change.kind != "deleted", sum(map(len, change.labels.values()))
+
+
+def _entry_context(entry: Entry, *, is_search: bool) -> dict[str, Any]:
     rows = []
-    for change in entry.changes[:MAX_SHOWN_ROWS]:
+    changes = sorted(entry.changes, key=_rank) if is_search else entry.changes
+    for change in changes[:MAX_SHOWN_ROWS]:
         key = [(name, excerpt(value)) for name, value in change.key.items()]
         labels = [(name, text) for name, text in change.labels.items() if name not in change.key]
         rows.append(vars(change) | {"key": key, "labels": labels, "columns": changed_values(change)})

@@ -26,11 +26,13 @@ from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
-from pgbr.util.text import join_names, pluralize, quote_identifier
+from pgbr.util.text import first_of, join_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 UNPAIRED = 2**60  # The numbers of the later state's rows start here, unless they have an earlier form.
+
+MAX_TABLE_WARNINGS = 3
 
 
 def compare_period(
@@ -84,6 +86,7 @@ def compare_period(
         warnings += where.check_values(old, new) + where_new.check_values(old, new)
     by_old, inserted, by_value = where.apply(old), where.apply(new), where_new.apply(new)
     oids = [table.live.table.oid for table in repair.tables]
+    other_kinds: list[str] = []
     for index, difference in enumerate(differences):
         table = difference.table
         reverted = plan.reverted[table.live.table.oid]
@@ -91,7 +94,7 @@ def compare_period(
             difference.narrow(by_old.name(table), inserted.name(table), reverted)
             if repair.new_narrowings:
                 difference.keep_rows_in(by_value.name(table))
-            warnings += difference.keep_kinds(plan.kinds)
+            other_kinds += difference.keep_kinds(plan.kinds)
             if difference.count()["deleted"]:
                 add_referring(
                     session,
@@ -109,6 +112,7 @@ def compare_period(
             if repair.narrowings and table.changes.key in changes.emptied:
                 difference.write_displaced_rows(rows_file(folder, index, "displaced"))
             difference.write(folder, index, reverted)
+    warnings += first_of(other_kinds, MAX_TABLE_WARNINGS, "Further tables with such rows: {}.")
     warnings += loader.warnings
     return changes
 

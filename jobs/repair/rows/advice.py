@@ -20,6 +20,7 @@ CHANGE_TIME = re.compile(
     r"(_?(at|on|date|time|timestamp|ts|unix|epoch|ms|utc|gmt))*",
     re.IGNORECASE,
 )
+COUNT = re.compile(r"num_.+|numchild(ren)?|num[A-Z].*|(.+_)?count|.+Count")
 KEEP_ADVICE = "To revert those rows except for such a column, use `--keep-column`."
 ADJUST_ADVICE = (
     "If a number is a total that later writes added to, take back only the mistake's difference with "
@@ -44,6 +45,11 @@ class Advice:
         for conflict in self.report.conflicts:
             names.update(self.change_times(conflict))
         return sorted(names)
+
+    @property
+    def counts(self) -> list[str]:
+        """The counters whose names say that they count other rows, so that adjusting is usually right."""
+        return [name for name in self.report.counters if COUNT.fullmatch(name.rpartition(".")[2].strip('"'))]
 
     @property
     def remaining(self) -> list[Conflict]:

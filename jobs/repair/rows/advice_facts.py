@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import product
 
 from jobs.repair.rows import catalog, reasons
-from jobs.repair.rows.advice import CHANGE_TIME
+from jobs.repair.rows.advice import CHANGE_TIME, COUNT
 from jobs.repair.rows.catalog import LiveColumn, Reference
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.column_types import is_number
@@ -19,13 +20,16 @@ from jobs.repair.rows.report import IN_THE_WAY, MAX_SAMPLES, RepairReport, Sampl
 from jobs.repair.rows.staging import Staged, has_rows
 from jobs.repair.rows.summary import decode_values, sample_values
 from jobs.restore.target_server.sessions import Session
-from pgbr.util.text import quote_identifier
+from pgbr.util.text import format_names, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 TIME_NAME = re.compile(r".*(_at|At|_ts|[Uu]nix|[Ee]poch|[Tt]imestamp)(_?ms)?")
 NEAR_SECONDS = 5 * 365 * 86400
 MAX_PATHS = 100
+COLUMNS = """
+SELECT attrelid, attrelid::regclass::text, attname::text FROM pg_attribute WHERE attrelid = ANY (%s::oid[])
+"""
 
 
 def add_column_facts(
@@ -96,6 +100,33 @@ def _pairs_by_path(staged: Staged) -> Iterator[str]:
             path = f'{quote_identifier(column.name)}::text COLLATE "C"'
             yield f"""{skipped} p JOIN {staged.plan} c ON starts_with(c.{path}, p.{path})
                 WHERE p.{path} NOT IN ('', c.{path}) AND c.pgbr_action IN ('insert', 'update')"""
+
+
+def count_warnings(session: Session, tables: Sequence[Staged]) -> Iterator[str]:
+    """Warn of a parent's column such as num_issues, if issues come back and the repair leaves it as it is."""
+    by_oid = {staged.live.table.oid: staged for staged in tables}
+    returning = {oid: staged.live.table.key[1] for oid, staged in by_oid.items() if staged.has_inserts}
+    if not returning:
+        return
+    words: dict[int, set[str]] = defaultdict(set)
+    for child, parent in read_links(session).references:
+        if child.table in returning:
+            words[parent.table].update(_words(returning[child.table]))
+    names = []
+    for oid, table, column in session.execute(COLUMNS, [list(words)]):
+        is_repaired = oid in returning or (oid in by_oid and column in by_oid[oid].changed)
+        counted = _words(column) - {"num", "count"}
+        if COUNT.fullmatch(column) and counted and counted <= words[oid] and not is_repaired:
+            names.append(f"{table}.{column}")
+    if names:
+        yield (
+            f"This repair does not change {format_names(names)}, which may count the returning rows. If the "
+            "application has counted them since the mistake, let it count again."
+        )
+
+
+def _words(name: str) -> set[str]:
+    return {word.removesuffix("s") for word in name.lower().split("_")}
 
 
 def samples_in_the_way(session: Session, staged: Staged, report: RepairReport) -> Iterator[Sample]:

@@ -77,6 +77,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         with _planned(session, tables, policy) as (references, report):
             report = _with_samples(session, tables, _completed(session, chosen, report, changes, policy))
         report.needed.extend(advice_facts.needed_tables(session, tables, report))
+        report.warnings.extend(advice_facts.count_warnings(session, tables))
         _add_groups(session, chosen, report)
         for staged in tables:
             if policy.can_adjust and staged.changes.is_compared:

@@ -23,12 +23,12 @@ class Relation(StrEnum):
     REFERS_TO_CHANGED = "refers_to_changed"
 
 
-REASONS = {
-    Relation.DELETED_PARENTS: "rows that the deleted ones refer to",
-    Relation.SAME_DELETED_ROWS: "the rows that were deleted",
-    Relation.REFERS_TO_DELETED: "rows that refer to the deleted ones",
-    Relation.SAME_ROWS: "the same rows",
-    Relation.REFERS_TO_CHANGED: "rows that refer to the changed ones",
+EXPLANATIONS = {
+    Relation.DELETED_PARENTS: "The selected deleted rows refer to some of them.",
+    Relation.SAME_DELETED_ROWS: "Some of them were then deleted.",
+    Relation.REFERS_TO_DELETED: "Some of them refer to the deleted rows.",
+    Relation.SAME_ROWS: "The selected transactions changed some of them too.",
+    Relation.REFERS_TO_CHANGED: "Some of them refer to the changed rows.",
 }
 # Normal use also changes a row such as a project's counter, or that project's other rows.
 LOOSE = (Relation.SAME_ROWS, Relation.REFERS_TO_CHANGED)
@@ -49,7 +49,7 @@ class NearbyLine:
 
     @property
     def explanation(self) -> str:
-        return f"This includes {REASONS[self.relation]}." if self.relation else ""
+        return EXPLANATIONS[self.relation] if self.relation else ""
 
     @property
     def moment(self) -> datetime:
@@ -73,8 +73,9 @@ class Nearby:
 
     @property
     def closest(self) -> list[NearbyLine]:
-        """The lines that are offered together: those about deleted rows, or else all related ones."""
-        return [line for line in self.related if line.relation not in LOOSE] or self.related
+        """The lines that are offered together: those about deleted rows, or else about the same rows."""
+        around_deletes = [line for line in self.related if line.relation not in LOOSE]
+        return around_deletes or [line for line in self.related if line.relation == Relation.SAME_ROWS]
 
     @property
     def closest_ids(self) -> list[str]:

@@ -33,11 +33,15 @@ from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.undo_names import is_undo_table
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
-from pgbr.util.text import format_names, join_first, pluralize
+from pgbr.util.text import join_first, join_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-AFTERWARDS = "Sequences are advanced. Afterwards, the job's page offers to bring the later rows back."
+MAX_NAMES = 4
+AFTERWARDS = (
+    "Sequences are advanced. Afterwards, you can bring back the later rows whose keys are free, and download "
+    "the others."
+)
 
 
 def whole_database(evidence: Evidence, steps: Steps) -> Proposal:
@@ -189,4 +193,4 @@ def _written_since(evidence: Evidence, incident: Incident, steps: Steps, *, is_w
 
 
 def _names(tables: Collection[RelationKey]) -> str:
-    return format_names(".".join(table) for table in tables)
+    return join_names(sorted(".".join(table) for table in tables), MAX_NAMES)

@@ -18,7 +18,10 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names, pluralize
 
 SQL = sql.SQL
-REPAIR_ADVICE = "To bring back deleted rows or old values and keep the later rows, use Repair instead."
+REPAIR_ADVICE = (
+    "To bring back deleted rows or old values and keep the later rows, use Repair instead. That does not "
+    "help if a table was dropped, or if new rows have taken the old keys."
+)
 COUNTED_LATER = "The job's result states the number."
 WHY_OVERWRITTEN = "Each was either updated later, or is a new row with the key of an old one."
 # The primary key, or else a unique index on NOT NULL columns. A dump has no values of generated columns.
@@ -85,7 +88,7 @@ def warnings_after(session: Session, journal: Journal) -> Iterator[str]:
     if overwritten := sum(one.overwritten for one in counts):
         yield (
             f"The restore overwrote {pluralize(overwritten, 'row')}: {_overwritten_tables(counts)}. "
-            f"{WHY_OVERWRITTEN} To get them back, undo the restore."
+            f"{WHY_OVERWRITTEN} Undo brings them back, but also removes the restored rows."
         )
 
 

@@ -128,6 +128,23 @@ def test_only_a_counter_is_offered_for_adjusting_and_is_not_ticked(repairs):
     assert not re.search(r'name="(keep|adjust)_columns"[^>]* checked', page)
 
 
+def test_one_click_adjusts_the_counts_and_a_count_outside_the_repair_is_named(repairs):
+    shop = repairs.start("""
+        CREATE TABLE repository (id int PRIMARY KEY, num_issues int); INSERT INTO repository VALUES (1, 1);
+        CREATE TABLE label (id int PRIMARY KEY, num_issues int, num_stars int);
+        CREATE TABLE issue (id int PRIMARY KEY, repo_id int, label_id int);
+        INSERT INTO issue VALUES (1, 1)""")
+    mistake = shop.commit("DELETE FROM issue; UPDATE repository SET num_issues = 0")
+    shop.run("INSERT INTO issue VALUES (2, 1); UPDATE repository SET num_issues = 1")
+    preview = repairs.repair(*each(mistake), "--preview")
+    page = page_of(repairs, preview)
+    assert "does not change public.label.num_issues, which" in page
+    data = {"adjust_counts": "on", "group": re.findall(r'name="group" value="(.*?)"', page)}
+    browser(shop.user).post(reverse("repair-apply", args=[preview.pk]), data)
+    repairs.repair("--apply", complete_queued().id)
+    assert shop.run("SELECT num_issues FROM repository") == shop.run("SELECT count(*) FROM issue") == [2]
+
+
 def test_restoring_only_the_time_of_a_change_is_no_reason_to_skip(repairs):
     shop = repairs.start(f"{ISSUES}; CREATE TABLE repo AS SELECT now() AS updated_at")
     mistake = shop.commit("""

@@ -38,6 +38,7 @@ from pgbr.postgres.wal.commits import CommitReader
 from pgbr.postgres.wal.heap import changes_in
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import RowChanges
+from pgbr.postgres.wal.rows import data_of
 from pgbr.postgres.wal.walker import Batch, file_key, parsing
 from pgbr.storage.base import StoreError
 
@@ -178,6 +179,8 @@ class NearbyReader:
                 row = change.old or (change.new if lsn in self._own else None)
                 if not (lsn and row):
                     continue
+                if lsn not in self._own and change.new and data_of(row) == data_of(change.new):
+                    continue  # The application saved the row as it was.
                 if counts[lsn] >= MAX_ROWS_EACH or total >= MAX_ROWS:
                     self._is_complete = False
                 elif write := by_file[change.file].read(lsn, row, is_delete=change.new == b""):
