@@ -62,7 +62,9 @@ class Scan:
         self._is_newly_promoted = False
 
     def read(self, batch: Batch) -> None:
-        data, files, writers = batch.data, self._files, self._writers
+        data = batch.data
+        files = self._files
+        writers = self._writers
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
                 if kind not in CONTROL_KINDS:
@@ -123,13 +125,13 @@ class Scan:
             self._collector.add_fault(xid, UNREADABLE)
             return
         # A move to another partition is a delete and then an insert, unless a trigger skips the insert.
-        move = xid, follower
-        if move in self._moving and before:
-            self._end_move(*move)
-        elif move in self._moving:
-            _, before = self._moving.pop(move)
+        if self._moving and (xid, follower) in self._moving:
+            if before:
+                self._end_move(xid, follower)
+            else:
+                _, before = self._moving.pop((xid, follower))
         if moves and before and not follower.is_partition:  # Otherwise it may leave the table.
-            self._moving[move] = lsn, before
+            self._moving[xid, follower] = lsn, before
         else:
             self._collector.add(lsn, xid, before, after, len(old) + len(new))
 

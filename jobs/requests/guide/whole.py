@@ -161,7 +161,8 @@ class _Planner:
             yield self._recovery("The latest stored state", end)
 
     def _recovery(self, title: str, until: datetime) -> Proposal:
-        method, loss = METHODS[self.situation], _loss(until) + self.evidence.unlogged_loss(until)
+        method = METHODS[self.situation]
+        loss = _loss(until) + self.evidence.unlogged_loss(until)
         return Proposal(
             "recovery",
             title,
