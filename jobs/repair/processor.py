@@ -281,7 +281,7 @@ class _Run:
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
         if is_unseen and self.order.source.caveat and report.has_changes:
             warnings.append(f"{self.order.source.caveat} Check the counts: {format_counts(report)}.")
-        if not report.has_changes:
+        if not (report.has_changes or report.conflicts):
             warnings += self.control.retry_on_outage(partial(truncations.too_late_warnings, self.order))
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}
 

@@ -51,6 +51,7 @@ def test_a_project_returns_by_its_name_with_its_tasks_in_eight_clicks(open_page,
     page.locator(".databases").get_by_role("link", name="Restore").first.click()
     page.get_by_role("link", name="Rows were deleted or changed").click()
     expect(page.locator("#history_search")).to_be_focused()
+    page.keyboard.press("Tab")
     page.keyboard.type("projects")
     expect(page.locator("#history-columns [value=archived_at]")).to_have_count(1)
     enter(page.get_by_label("Column", exact=True), "name")

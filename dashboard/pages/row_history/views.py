@@ -108,13 +108,14 @@ def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         result = view_history(row, by=current_user(request))
     except USER_ERRORS as error:
         return {"unavailable": str(error)}
+    has_gap_to_select = any(gap.transaction for gap in result.history.gaps)
     page = Paginator(result.history.entries, PAGE_ENTRIES).get_page(request.GET.get("page"))
     return {
         "result": result,
         "history": result.history,
         "page": page,
         "entries": [_entry_context(entry, is_search=bool(result.query.search)) for entry in page],
-        "can_revert": bool(result.revertible) or any(gap.transaction for gap in result.history.gaps),
+        "can_revert": bool(result.revertible) or (has_gap_to_select and bool(result.query.table)),
     }
 
 

@@ -94,6 +94,8 @@ class Advice:
         remedy = (
             reasons.KEEP if conflict.columns else reasons.REMEDIES.get(conflict.template, reasons.CORRECT)
         )
+        if conflict.template == reasons.TAKEN and conflict.table in self.report.doubted:
+            remedy = reasons.TRUST  # The row in the way is somebody else's, and must stay.
         if self.against_skipping:
             return remedy.resolving
         return f"{remedy.resolving} {remedy.skipping}".strip()

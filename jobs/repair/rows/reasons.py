@@ -40,8 +40,8 @@ KEEP = Remedy("Keep the later values with `--keep-column`.")
 CORRECT = Remedy("Correct these rows manually.", "You can skip them until then.")
 DELETE = Remedy("Delete those of these rows that you do not need.", "Skip the others.")
 TRUST = Remedy(
-    "If each key still belongs to the same row, use `--trust-keys`. If not, the old rows need new keys, or "
-    "their tables must be recovered to before the mistake.",
+    "Download these rows, and enter them again in the application. Use `--trust-keys` only if each key still "
+    "belongs to the same row.",
     "You can skip them until then.",
 )
 REMEDIES = {
@@ -60,7 +60,7 @@ REMEDIES = {
     PARENT_REUSED: TRUST,
     VIOLATION: Remedy("Change the constraint."),
     TAKEN: Remedy(
-        "The samples show the other row. Change, move or delete it in the application, and preview again.",
+        "The samples show the other row. Rename or move it in the application, and preview again.",
         "Skip these rows if they are already back.",
     ),
     PARENT_SKIPPED: Remedy("Resolve the parent's conflict first."),

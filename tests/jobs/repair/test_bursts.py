@@ -114,6 +114,7 @@ def test_going_back_is_recommended_after_a_flush_and_later_rows_can_follow(repai
     preview = complete_queued()
     text = root.get(preview.kind.url(preview.pk)).text
     assert not re.search(r'name="group"[^>]* checked', text)
+    assert "Rename or move it" not in text
     assert b"new1" in download_skipped(preview, by=shop.user)
     repairs.repair("--apply", preview.id, "--skip-conflicts")
     assert shop.run(NAMES) == before
