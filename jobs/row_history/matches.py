@@ -260,18 +260,23 @@ class Collector:
             for name, codec in row.layout.variable_fields:
                 value = row.value(name)
                 if isinstance(value, Pointer):
-                    if change.old and change.new and change.old.value(name) == change.new.value(name):
-                        continue  # The WAL does not have it. The result's notes say so.
-                    self._attach_chunks(change)
-                    value = change.datum(row, name)
+                    value = self._long_value(change, row, name)
                 if value is Unread.VALUE:
                     is_read = False
                 elif value and text.may_be_in(value):
                     if codec:
                         candidates.append((change, name, (codec, value)))
+                    elif part := text.find_unprinted(value):
+                        change.match = name, part
                     else:
                         is_read = False
         return is_read
+
+    def _long_value(self, change: Change, row: Row, name: str) -> bytes | Unread | None:
+        if change.old and change.new and change.old.value(name) == change.new.value(name):
+            return None  # The WAL does not have it. The result's notes say so.
+        self._attach_chunks(change)
+        return change.datum(row, name)
 
     def _wait(self, size: int) -> None:
         self._waiting_bytes += size

@@ -51,6 +51,14 @@ class TextTest:
             return True
         return self._text in fold(content_of(datum).decode(self._encoding, "replace"))
 
+    def find_unprinted(self, datum: bytes) -> str:
+        """Return the part around the text in a value whose type the temporary server lacks, or ""."""
+        if is_compressed(datum) or self._encoding is None:
+            return ""
+        text = content_of(datum).decode(self._encoding, "replace")
+        position = fold(text).find(self._text)
+        return _around(text, position) if position >= 0 and "\0" not in text else ""
+
     def find(self, values: Iterable[StoredValue]) -> dict[StoredValue, str]:
         """Return the part around the text for each value that contains it."""
         batches: dict[tuple[Codec, int], list[bytes]] = defaultdict(list)

@@ -127,6 +127,13 @@ def test_the_history_of_a_dropped_table_leads_to_its_recovery(repairs, history, 
     assert f"recovery point {point}" in history("--table=issues").out
 
 
+def test_a_text_is_found_in_a_type_that_is_newer_than_the_base_backup(repairs, history):
+    shop = repairs.start("SELECT 1")
+    shop.run("CREATE EXTENSION citext; CREATE TABLE people (id int PRIMARY KEY, name citext)")
+    shop.run("INSERT INTO people VALUES (1, 'Müller'), (2, 'Meier'); DELETE FROM people")
+    assert found_rows(history("--search=MÜLLER", "--json")) == [("deleted", "public.people", 1)]
+
+
 def test_a_transaction_with_missing_rows_is_only_partly_reverted(repairs, history):
     shop = repairs.start(TABLES)
     repairs.repair(*each(shop.commit("DELETE FROM issues")), "--where=id=1")
