@@ -82,15 +82,17 @@ def _format_samples(table: str, samples: list[Sample]) -> list[str]:
     names = list(dict.fromkeys(name for sample in samples for name in sample.columns))
     rows = []
     for sample in samples:
-        action = "no change" if sample.action == "none" else sample.action
-        if sample.stays:
-            action = "in the way" if sample.conflict else "inserted, stays"
-        if sample.conflict:
-            action += f" (conflict: {sample.conflict})"
-        rows.append([printable(action), *(_cell(sample, name) for name in names)])
+        rows.append([printable(_action(sample)), *(_cell(sample, name) for name in names)])
     has_both = any(sample.old is not None and sample.current is not None for sample in samples)
     heading = f"Sample rows of {table} (old -> current):" if has_both else f"Sample rows of {table}:"
     return [printable(heading), *format_table(["ACTION", *map(printable, names)], rows)]
+
+
+def _action(sample: Sample) -> str:
+    action = "no change" if sample.action == "none" else sample.action
+    if sample.stays:
+        action = "in the way" if sample.conflict else "inserted, stays"
+    return f"{action} (conflict: {sample.conflict})" if sample.conflict else action
 
 
 def _cell(sample: Sample, name: str) -> str:

@@ -6,6 +6,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from itertools import product
 
 from jobs.repair.rows import catalog, reasons
@@ -19,6 +20,7 @@ from jobs.repair.rows.links import read_links
 from jobs.repair.rows.report import IN_THE_WAY, MAX_SAMPLES, RepairReport, Sample
 from jobs.repair.rows.staging import Staged, has_rows
 from jobs.repair.rows.summary import decode_values, sample_values
+from jobs.restore.tables.batches import run_together
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import format_names, quote_identifier
 
@@ -34,37 +36,46 @@ SELECT attrelid, attrelid::regclass::text, attname::text FROM pg_attribute WHERE
 
 def add_column_facts(
     session: Session,
-    staged: Staged,
+    tables: Sequence[Staged],
     references: Sequence[Reference],
     report: RepairReport,
     *,
     can_adjust: bool,
 ) -> None:
-    """Fill `report.change_times` and `report.counters` for one table."""
-    table = staged.live.name
-    clashing: set[str] = set()
-    for conflict in report.conflicts:
-        if conflict.table == table:
-            clashing.update(conflict.columns)
-    counters = changed_counters(staged, references) if can_adjust else []
-    for column in staged.stored:
-        if column.name not in clashing or column.name in staged.adjusted:
-            continue
-        if not _holds_time(session, staged, column):
-            if column.name in counters:
+    """Fill `report.change_times` and `report.counters`, in one round trip because writers may be waiting."""
+    clashing = list(_clashing_columns(tables, report))
+    results = run_together(session, [_range_query(staged, column) for staged, column in clashing])
+    for (staged, column), result in zip(clashing, results, strict=True):
+        if not _holds_time(column, result.rows[0]):
+            if can_adjust and column.name in changed_counters(staged, references):
                 report.counters.append(name_pattern(*staged.live.table.key, column.name))
         elif CHANGE_TIME.fullmatch(column.name):
-            report.change_times.setdefault(table, []).append(column.name)
+            report.change_times.setdefault(staged.live.name, []).append(column.name)
 
 
-def _holds_time(session: Session, staged: Staged, column: LiveColumn) -> bool:
+def _clashing_columns(tables: Sequence[Staged], report: RepairReport) -> Iterator[tuple[Staged, LiveColumn]]:
+    names: dict[str, set[str]] = defaultdict(set)
+    for conflict in report.conflicts:
+        names[conflict.table].update(conflict.columns)
+    for staged in tables:
+        for column in staged.stored:
+            if column.name in names[staged.live.name] and column.name not in staged.adjusted:
+                yield staged, column
+
+
+def _range_query(staged: Staged, column: LiveColumn) -> str:
+    if not is_number(column.base_type):
+        return "SELECT NULL"
+    name = quote_identifier(column.name)
+    return f"SELECT min({name})::numeric, max({name})::numeric FROM {staged.plan}"
+
+
+def _holds_time(column: LiveColumn, ends: Sequence[Decimal | None]) -> bool:
     """A number does if its name says so, or if it is about now in seconds or their fractions since 1970."""
     if not is_number(column.base_type):
         return column.base_type.startswith("timestamp") or column.base_type == "date"
     if TIME_NAME.fullmatch(column.name):
         return True
-    name = quote_identifier(column.name)
-    (ends,) = session.execute(f"SELECT min({name})::numeric, max({name})::numeric FROM {staged.plan}")
     for number, unit in product(filter(None, ends), (1, 10**3, 10**6, 10**9)):
         if abs(float(number) / unit - time.time()) < NEAR_SECONDS:
             return True

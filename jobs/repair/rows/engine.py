@@ -240,9 +240,9 @@ def _planned(
         find_conflicts(session, tables, references, max_rounds)
         report = summary.count_rows(session, tables)
         for staged, counts in zip(tables, report.tables, strict=True):
-            advice_facts.add_column_facts(session, staged, references, report, can_adjust=policy.can_adjust)
             if staged.distrusts_keys and counts.conflicts:
                 report.doubted.append(counts.name)
+        advice_facts.add_column_facts(session, tables, references, report, can_adjust=policy.can_adjust)
         yield references, report
 
 
@@ -279,10 +279,13 @@ def _add_groups(session: Session, chosen: Chosen, report: RepairReport) -> None:
     report.warnings.extend(overlap_cautions(report.groups))
 
 
-def _with_samples(session: Session, tables: Sequence[Staged], report: RepairReport) -> RepairReport:
+def _with_samples(
+    session: Session, tables: Sequence[Staged], report: RepairReport, *, is_pending: bool = True
+) -> RepairReport:
     samples: list[Sample] = []
     for staged, counts, own in zip(tables, report.tables, summary.sample_rows(session, tables), strict=True):
-        samples += advice_facts.samples_in_the_way(session, staged, report)
+        if is_pending:
+            samples += advice_facts.samples_in_the_way(session, staged, report)
         samples += own
         if counts.inserted:
             samples += staying.samples(session, staged)
@@ -302,7 +305,9 @@ def _refuse_conflicts(
         return report
     if policy.skip_conflicts:
         skipped = " ".join([f"Skipped {report.conflict_text}.", *_skipping_risks(report)])
-        return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
+        return _with_samples(
+            session, tables, replace(report, warnings=[*report.warnings, skipped]), is_pending=False
+        )
     report.needed.extend(advice_facts.needed_tables(session, tables, report))
     advice = " ".join([*Advice(report).sentences(), *mixed_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"

@@ -99,7 +99,7 @@ def recovery_before(database: Database, point_id: str, *, by: User) -> Proposal 
 
 @dataclass(frozen=True)
 class Reset:
-    """The recovery to before a reset whose keys were taken again, and whether it `loses_less` than that."""
+    """The recovery to before a reset whose keys were taken again, and if it `loses_less` than a repair."""
 
     proposal: Proposal
     loses_less: bool
@@ -126,6 +126,12 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
     reason = f"New rows have taken old keys of {_names([table.key for table in reused])}."
     method = f"{reason} {proposal.method} {AFTERWARDS}"
     proposal = replace(proposal, title=f"Go back to before: {incident}", method=method, may_reuse_keys=True)
+    return _weighed(evidence, incident, steps, proposal)
+
+
+def _weighed(evidence: Evidence, incident: Incident, steps: Steps, proposal: Proposal) -> Reset:
+    """Compare the writes that a recovery loses with the rows that it brings back."""
+    is_whole = proposal.mode == "replace"
     try:
         written = _written_since(evidence, incident, steps, is_whole=is_whole)
     except WAL_ERRORS as error:
