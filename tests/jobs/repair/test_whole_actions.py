@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 
 FORGE = """
 CREATE TABLE "user" (id bigint PRIMARY KEY, name text, is_active bool);
+CREATE TABLE log ();
 CREATE TABLE team_user (id bigint PRIMARY KEY, uid int, seen int DEFAULT 0);
 INSERT INTO "user" SELECT n, 'user ' || n, true FROM generate_series(1, 100) n;
 INSERT INTO team_user SELECT 101 - n, n FROM generate_series(1, 100) n
@@ -70,12 +71,13 @@ def test_one_click_adds_the_other_transactions_of_a_purge_and_no_unrelated_one(r
     with shop.connect(autocommit=True) as conn:
         for number in range(51, 101):
             conn.execute("UPDATE team_user SET seen = 1 WHERE uid = %s", [number])
+            conn.execute("INSERT INTO log DEFAULT VALUES")
     preview = repairs.repair(*each(shop.commit('DELETE FROM "user" WHERE id = 7')), "--preview")
 
     page = page_of(repairs, preview)
     assert "is exact" not in page
     assert "Only the database is repaired" in page
-    assert "50 other transactions" in page
+    assert "100 other transactions" in page
     assert page.count('name="add"') == 3 + listing.MAX_OTHERS
     assert [table["name"] for table in preview.repair["result"]["tables"]] == ["public.user"]
     ids = re.search(r'value="([^"]*)"[^>]*>Add these 2 transactions', page)[1]

@@ -1,6 +1,6 @@
 """The transactions around the selected ones. One click in an application is often several transactions.
 
-1. `listing` counts the rows of the commits in the seconds around each selected one.
+1. `listing` counts the rows of the commits in the seconds around each selected one, behind a `sieve`.
 2. If some of those wrote to linked tables, `related_rows` reads their rows' keys from the WAL, and compares
    them with those of the selected transactions.
 

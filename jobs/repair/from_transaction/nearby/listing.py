@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -20,7 +20,14 @@ from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.scan import read_batches, scan_starts, span_of
 from jobs.pitr.transactions.summary import Transaction
 from jobs.pitr.windows import Run, chains_of
-from jobs.repair.from_transaction.nearby.related_rows import KeyReader, Write, find_relations, key_readers
+from jobs.repair.from_transaction.nearby.related_rows import (
+    KeyReader,
+    Write,
+    find_relations,
+    key_readers,
+    linked_filenodes,
+)
+from jobs.repair.from_transaction.nearby.sieve import Sieve
 from jobs.repair.from_transaction.selected import plan_routes
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.links import read_links
@@ -31,7 +38,7 @@ from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal.commits import CommitReader
@@ -39,7 +46,7 @@ from pgbr.postgres.wal.heap import changes_in
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.rows import data_of
-from pgbr.postgres.wal.walker import Batch, file_key, parsing
+from pgbr.postgres.wal.walker import Batch, file_key
 from pgbr.storage.base import StoreError
 
 MARGIN = timedelta(seconds=MARGIN_SECONDS)
@@ -72,14 +79,27 @@ class NearbyReader:
     def add_to(self, changes: Changes) -> Changes:
         """Return the saved changes with the list. The revert does not need that, so a failure only warns."""
         try:
-            changes = replace(changes, nearby=self._read())
+            changes = replace(
+                changes, nearby=self._read(self._sieve([table.oid for table in changes.tables]))
+            )
         except (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
             self._control.check()
             changes.warnings.append(f"pgbr could not look for other transactions of this action. {error}")
         changes.save()
         return changes
 
-    def _read(self) -> Nearby:
+    @contextmanager
+    def _live_session(self) -> Iterator[Session]:
+        with self._live.connect(self._folder, "pgbr repair") as session, read_only_transaction(session):
+            yield session
+
+    def _sieve(self, tables: list[int]) -> Sieve:
+        with self._live_session() as session:
+            filenodes = linked_filenodes(session, read_links(session), tables)
+        linked = {file_key(self._database_oid, filenode) for filenode in filenodes}
+        return Sieve(self._database_oid, linked, self._distance, MARGIN, MAX_OTHERS, self._major)
+
+    def _read(self, sieve: Sieve) -> Nearby:
         until = self._times[-1] + MARGIN
         if not self._server.caught_up_at or self._server.caught_up_at < until:
             wait_until_stored(self._server, is_running=False)
@@ -90,8 +110,8 @@ class NearbyReader:
             if span and chain.window and run.timeline == last.timeline and last.commit_lsn in range(*span):
                 if self._times[-1] - self._times[0] > 2 * MARGIN:
                     self._read_times(run, *span)
-                commits = [one for one in self._commits(run, *span) if one.time > chain.window.start]
-                return self._lines(run, commits, self._relations(run, commits, span[1]))
+                commits = [one for one in self._commits(sieve, run, *span) if one.time > chain.window.start]
+                return self._lines(run, commits, self._relations(run, commits, span[1]), sieve.left_out)
         return Nearby(complete=False)
 
     def _read_times(self, run: Run, start: int, end: int) -> None:
@@ -105,39 +125,26 @@ class NearbyReader:
 
     def _distance(self, time: datetime) -> timedelta:
         """Return the time to the nearest selected commit."""
-        place = bisect_left(self._times, time)
-        return min(abs(time - other) for other in self._times[max(place - 1, 0) : place + 1])
+        place = bisect_left(self._times, time, 1, len(self._times) - 1)
+        return min(abs(time - self._times[place - 1]), abs(time - self._times[place]))
 
     def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
         return closing(read_batches(self._server, run.timeline, start, end, self._keys, self._control))
 
-    def _commits(self, run: Run, start: int, end: int) -> list[RowChanges]:
+    def _commits(self, sieve: Sieve, run: Run, start: int, end: int) -> list[RowChanges]:
         """Return the commits within the margin, including the selected ones."""
         reader = CommitReader(None, run.timeline, self._major)
         found = []
         with self._batches(run, scan_starts(self._server, run, start)[0], end) as batches:
             for batch in batches:
-                for commit in user_changes(reader.read(self._without_distant(batch))):
+                kept = sieve.apply(batch)
+                for commit in user_changes(reader.read(kept)) if kept.records else ():
                     if commit.database_oid == self._database_oid and self._distance(commit.time) <= MARGIN:
                         found.append(commit)
                 if len(found) > MAX_COMMITS:
                     self._is_complete = False
                     break
         return found
-
-    def _without_distant(self, batch: Batch) -> Batch:
-        """Leave out the rows of transactions that end outside the margin, because counting them is slow."""
-        distant = set()
-        with parsing(batch):
-            for _, start, length, xid, kind, _ in batch.records:
-                if kind in records.ENDINGS:
-                    ending = records.read_ending(batch.data[start : start + length], xid, kind, self._major)
-                    if self._distance(ending.time) > MARGIN:
-                        distant.update(ending.xids)
-        kept = [
-            header for header in batch.records if header[3] not in distant or header[4] in records.ENDINGS
-        ]
-        return Batch(batch.data, kept)
 
     def _relations(self, run: Run, commits: list[RowChanges], end: int) -> dict[int, Relation]:
         own_files: set[int] = set()
@@ -149,10 +156,7 @@ class NearbyReader:
                 other_files.update(file for file, rows in commit.files.items() if rows.keys() != {"inserted"})
         if not other_files:
             return {}
-        with (
-            self._live.connect(self._folder, "pgbr repair") as session,
-            read_only_transaction(session),
-        ):
+        with self._live_session() as session:
             readers = key_readers(session, read_links(session), own_files, other_files)
         if not readers:
             return {}
@@ -188,12 +192,13 @@ class NearbyReader:
                     total += 1
                     yield write
 
-    def _lines(self, run: Run, commits: list[RowChanges], relations: dict[int, Relation]) -> Nearby:
+    def _lines(
+        self, run: Run, commits: list[RowChanges], relations: dict[int, Relation], unlisted: int
+    ) -> Nearby:
         namer = Namer(self._server, self._database_oid)
         reverted = reverted_transactions(self._server)
         related: list[tuple[Relation, Transaction]] = []
         others: list[NearbyLine] = []
-        unlisted = 0
         for commit in sorted(commits, key=lambda one: self._distance(one.time)):
             if commit.lsn in self._own or not commit.files:
                 continue

@@ -19,6 +19,7 @@ from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.wal.rows import WrongLayout, content_of, split_row
 
 FILES = f"SELECT relfilenode, oid, {ROOT.format('oid')} FROM pg_class WHERE relfilenode = ANY (%s::oid[])"  # noqa: S608
+ROOTS = f"SELECT relfilenode, {ROOT.format('oid')} FROM pg_class WHERE relkind = 'r'"  # noqa: S608
 
 Identity = tuple[Key, tuple[object, ...]]
 
@@ -68,19 +69,31 @@ def _identities(
     return frozenset(found)
 
 
+def linked_filenodes(session: Session, links: Links, tables: Iterable[int]) -> list[int]:
+    """Return the files of these tables, and of all to which any chain of links leads."""
+    roots = dict(session.execute(ROOTS))
+    reached = _reached(links, set(tables), set(roots.values()))
+    return [filenode for filenode, root in roots.items() if root in reached]
+
+
+def _reached(links: Links, start: set[int], through: set[int]) -> set[int]:
+    reached = set(start)
+    count = 0
+    while count != len(reached):
+        count = len(reached)
+        for child, parent in links.references:
+            if child.table in reached or parent.table in reached:
+                reached |= {child.table, parent.table} & through
+    return reached
+
+
 def key_readers(
     session: Session, links: Links, selected: Collection[int], others: Collection[int]
 ) -> dict[int, KeyReader]:
     """Return readers by filenode, or none if no link leads from the `selected` files to the `others`."""
     files = session.execute(FILES, [[*selected, *others]]).fetchall()
     changed = {root for filenode, _, root in files if filenode in others}
-    reached = {root for filenode, _, root in files if filenode in selected}
-    count = 0
-    while count != len(reached):
-        count = len(reached)
-        for child, parent in links.references:
-            if child.table in reached or parent.table in reached:
-                reached |= {child.table, parent.table} & changed
+    reached = _reached(links, {root for filenode, _, root in files if filenode in selected}, changed)
     if reached.isdisjoint(changed):
         return {}
     columns = read_columns(session, [oid for _, oid, root in files if root in reached])
