@@ -265,7 +265,12 @@ def row_history(result: Result) -> list[str]:
         for row in _rows(result, "Reading")
     ]
     reverts = [
-        [f"{row['size']:,} MB", f"{row['seconds']:.0f} s", f"{row['scratch']:,} MB"]
+        [
+            f"{row['size']:,} MB",
+            f"{row['seconds']:.0f} s",
+            f"{row['scratch']:,} MB",
+            f"{row['preview']:.0f} s",
+        ]
         for row in _rows(result, "Reverting")
     ]
     return [
@@ -274,8 +279,8 @@ def row_history(result: Result) -> list[str]:
         "includes the command, the worker, the temporary server, and reading from a local storage. Both "
         "histories had a condition. Memory leaves out the temporary server.",
         markdown(["WAL", "Method", "CPU time", "Ratio", "Worker's growth (MB)"], reading),
-        "Reverting the quiet table's last update replays all WAL since the base backup.",
-        markdown(["WAL", "Time", "Scratch space"], reverts),
+        "The quiet table's last update was reverted. Only its preview also lists the nearby transactions.",
+        markdown(["WAL", "Revert", "Scratch space", "Preview"], reverts),
     ]
 
 
