@@ -57,8 +57,8 @@ class Sample:
 
     def read(self, wal, folder):
         batches, commits = self.batches(wal), CommitReader(self.files, 1, self.major)
-        for _, _, *rows in changes_in(batches, self.files, folder, self.major):
-            for row in filter(None, rows):
+        for change in changes_in(batches, self.files, folder, self.major):
+            for row in filter(None, (change.old, change.new)):
                 with suppress(WrongLayout):
                     split_row(row, SHAPES)
         return sum(len(commits.read(batch).transactions) for batch in batches)

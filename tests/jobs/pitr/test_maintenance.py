@@ -1,8 +1,10 @@
 """Drops in real WAL are notified, unless they are maintenance: expired partitions, or pg_repack's tables."""
 
 import json
+from datetime import timedelta
 
 import pytest
+from django.db.models import F
 
 from jobs.models import RecoveryPoint
 from jobs.pitr.transactions.naming import Namer, user_changes
@@ -92,11 +94,17 @@ def test_drop_and_truncation_are_notified_once_unless_routine(watched, superuser
         deliver()
         return sorted(json.loads(each.body)["data"]["title"] for each in sink.calls)
 
+    def end_burst():
+        RecoveryPoint.objects.update(time=F("time") - timedelta(minutes=1))
+
     make_target("opted-in", user=superuser, kinds=["mass_change"])
     stream(watched, "CREATE TABLE staging ()", "TRUNCATE orders")
+    assert len(titles()) == 1
+    end_burst()
     stream(watched, "DROP TABLE orders")
     expected = [f"A transaction ran {each} {watched.schema}.orders" for each in ("DROP TABLE", "TRUNCATE")]
     assert titles() == expected
+    end_burst()
     stream(watched, "TRUNCATE staging")
     point = RecoveryPoint.objects.get(table_name="staging")
     call("routine_changes", watched.server.name, "--mark", point.public_id, "--user", superuser.username)
