@@ -1,7 +1,7 @@
 """Reporting the sessions that a dump keeps waiting on its source, and giving way to them.
 
 This is the counterpart of `jobs.runtime.lock_watch`. It has a dedicated thread, so it also works while the
-job waits for its storage. No error here affects the job.
+job waits for its storage. Its connection also reads the dump's progress. No error here affects the job.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ from jobs.runtime.lock_watch import EXIT_SECONDS, QUERY_SECONDS, WatchedServer
 from jobs.runtime.progress_state import Blocking
 from pgbr.postgres.client.connection.deadline import SessionDeadline
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.errors import QueryFailed
+from pgbr.postgres.introspect.copy_progress import copied_fractions
 from pgbr.postgres.introspect.waiting_sessions import LockQueue, find_lock_queue
 
 CHECK_SECONDS = 5.0  # Shorter dumps need no extra connection.
@@ -100,6 +102,7 @@ class _Watcher:
             with SessionDeadline(QUERY_SECONDS) as deadline:
                 deadline.watch(self._session)
                 queue = find_lock_queue(self._session, self.application_name)
+                self.control.progress.copied = self._read_copied(self._session)
                 # A blocked application soon takes every free connection, so this one stays open unless the
                 # application or a dump may need it.
                 if queue or _has_spare_connections(self._session):
@@ -108,6 +111,12 @@ class _Watcher:
             log.debug("lock queue not checked: %s", type(error).__name__, extra=self.job.log_fields)
         self._disconnect()
         return None
+
+    def _read_copied(self, session: Session) -> dict[str, float]:
+        try:
+            return copied_fractions(session, self.application_name)
+        except QueryFailed:  # The waiting sessions must still be reported.
+            return {}
 
     def _disconnect(self) -> None:
         if self._session is not None:

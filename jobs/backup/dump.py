@@ -75,6 +75,8 @@ class Dump:
         codec = self.flags.compression(self.source.toolset)
         self._progress = DumpProgress(self.source.weights, codec, self.flags.jobs)
         self._seen: tuple[int, float] = (0, 0.0)
+        self._share = 0.0
+        self._left: float | None = None
         name = self.environment.get("PGAPPNAME", "pgbr")
         self.guard = RewriteGuard(self.source, self.flags, self.folder, name, self.control)
 
@@ -100,11 +102,16 @@ class Dump:
         with self._lock:
             if self.flags.format != "directory":  # There, the bytes stored belong to finished tables.
                 self._progress.advance(sink.meter.bytes)
+            self._progress.measure(self.control.progress.copied)
+            is_reliable = self._progress.is_reliable()
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
             done, total = self._progress.tables_done, self._progress.tables_total
         count, elapsed = sink.meter.bytes, sink.meter.seconds
         (before, at), self._seen = self._seen, (count, elapsed)
-        left = seconds_left(share, elapsed)
+        if share != self._share:  # Between two of the server's counts, the estimate would only grow.
+            self._share = share
+            self._left = seconds_left(share, elapsed)
+        left = self._left if is_reliable else None
         return {
             "phase": self.phase,
             "share": round(share, 4),

@@ -37,13 +37,15 @@ class ProgressState:
     """A job's latest progress figures, when they last advanced, who blocks it, and whom it blocks.
 
     `moved_at` is a `time.monotonic` value. Hold `saving` from `as_json` until the result is written, so that
-    an older state cannot overwrite a newer one.
+    an older state cannot overwrite a newer one. `copied` has the fraction of its rows that a dump has read
+    of each table in progress.
     """
 
     def __init__(self) -> None:
         self.moved_at = time.monotonic()
         self.lock_wait: LockWait | None = None
         self.blocking: Blocking | None = None
+        self.copied: dict[str, float] = {}
         self.saving = threading.Lock()
         self._figures: dict[str, Any] = {}
         self._lock = threading.Lock()

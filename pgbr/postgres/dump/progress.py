@@ -1,7 +1,8 @@
-"""Estimation of a dump's progress from `pg_dump --verbose` messages and the bytes written.
+"""Estimation of a dump's progress.
 
-pg_dump reports when it starts a table and, in a parallel dump, when it finishes one. Tables are weighted by
-size. Within a table, the bytes written are compared with the output expected for its size. No clock is read.
+`pg_dump --verbose` reports when it starts a table and, in a parallel dump, when it finishes one. Tables are
+weighted by size. Within a table, the server's count of the rows that it has sent is used. Without that count,
+only uncompressed output is a measure, because one table can compress fifty times as well as another.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ FINISHED_LARGE_OBJECTS = re.compile(PREFIX + r"finished item \d+ BLOBS? ")
 STEP = re.compile(PREFIX + r"((?:reading|finding|flagging|saving) .+)$")
 # Even an empty table takes some time. Without a minimum, a database of empty tables would show no progress.
 MIN_WEIGHT = 8192
-# Output bytes per table byte, assumed until the actual ratio has been measured.
-INITIAL_RATIOS = {"none": 0.8, "gzip": 0.3, "lz4": 0.45, "zstd": 0.25}
+# Uncompressed output bytes per table byte, assumed until the actual ratio has been measured.
+INITIAL_RATIO = 0.8
+# The remaining time is estimated only while unmeasured tables are at most this fraction of the work done.
+MAX_UNMEASURED = 0.25
 MAX_SHARE = 0.99
 
 
@@ -74,7 +77,8 @@ class DumpProgress:
     def __init__(self, weights: Mapping[str, int], codec: str = "none", jobs: int = 1) -> None:
         self._weights = {name: max(size, MIN_WEIGHT) for name, size in weights.items()}
         self._total = sum(self._weights.values())
-        self._ratio = INITIAL_RATIOS.get(codec.partition(":")[0], 1.0)
+        self._is_compressed = codec != "none"
+        self._copied: Mapping[str, float] = {}
         self._parallel = jobs > 1
         self._max_running = 2 * jobs + 1  # a start can be logged before the previous finish
         self._running: dict[str, int] = {}
@@ -112,17 +116,39 @@ class DumpProgress:
         """Record the total number of bytes that the dump has written so far."""
         self.bytes = max(self.bytes, total_bytes)
 
+    def measure(self, copied: Mapping[str, float]) -> None:
+        """Record the fraction of their rows that the server has sent, for the tables where it is known."""
+        self._copied = copied
+
     def share(self) -> float:
         """Return the completed fraction, from 0 to 0.99.
 
         It never decreases. Only the caller knows when the dump is complete.
         """
         if self._total:
-            running = sum(self._weights.get(table, 0) for table in self._running)
-            since = self.bytes - min(self._running.values(), default=self.bytes)
-            reached = self._done_weight + running * _fraction(since, running * self._output_ratio())
-            self._highest = max(self._highest, min(reached / self._total, MAX_SHARE))
+            self._highest = max(self._highest, min(self._reached() / self._total, MAX_SHARE))
         return self._highest
+
+    def is_reliable(self) -> bool:
+        """Return whether `share` is close enough to the truth to estimate the remaining time from it."""
+        return self._counts_bytes() or self._unmeasured() <= self._reached() * MAX_UNMEASURED
+
+    def _counts_bytes(self) -> bool:
+        return not self._is_compressed and self.bytes > 0
+
+    def _unmeasured(self) -> int:
+        """Return the weight of the running tables for which the server has reported nothing."""
+        return sum(self._weights.get(table, 0) for table in self._running.keys() - self._copied.keys())
+
+    def _reached(self) -> float:
+        reached = float(self._done_weight)
+        for table in self._running:
+            reached += self._weights.get(table, 0) * self._copied.get(table, 0.0)
+        if self._counts_bytes():
+            unmeasured = self._unmeasured()
+            since = self.bytes - min(self._running.values(), default=self.bytes)
+            reached += unmeasured * _fraction(since, unmeasured * self._output_ratio())
+        return reached
 
     def _output_ratio(self) -> float:
         """Return the expected bytes of dump output per byte of table size.
@@ -132,7 +158,7 @@ class DumpProgress:
         first_start = min(self._running.values(), default=self.bytes)
         if self._done_weight > self._total / 50 and first_start > 0:
             return first_start / self._done_weight
-        return self._ratio
+        return INITIAL_RATIO
 
     def _start(self, table: str) -> None:
         if not self._parallel:

@@ -7,7 +7,9 @@ from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import psycopg
+from psycopg.abc import Params
 from psycopg.pq import TransactionStatus
+from psycopg.rows import RowFactory, tuple_row
 
 from pgbr.postgres.client.connection.settings import FORMATS, LOCAL_START, set_statements
 from pgbr.postgres.client.error_messages import GRANT_HINT, format_query_error
@@ -78,17 +80,54 @@ def unpinned_row(conn: Session, query: str) -> Any:
 
 
 @contextmanager
-def read_only_transaction(conn: Session, *, lock_seconds: int = 5) -> Iterator[Session]:
+def read_only_transaction(conn: Session, *, lock_seconds: int = 5, setup: str = "") -> Iterator[Session]:
     """Open a read-only transaction with timeouts and an empty search_path.
 
-    Any psycopg error is raised as `QueryFailed`.
+    `setup` has further statements, which share a round trip with those settings. Any psycopg error is raised
+    as `QueryFailed`.
     """
-    is_outermost = conn.info.transaction_status == TransactionStatus.IDLE and conn.isolation_level is None
-    start = f"{LOCAL_START};" if is_outermost else ""
+    statements = _setup_statements(conn, lock_seconds, setup)
+    with _as_query_failure(conn), conn.transaction():
+        conn.execute(statements)
+        yield conn
+
+
+def read_rows(
+    conn: Session,
+    query: str,
+    values: Params | None = None,
+    *,
+    lock_seconds: int = 5,
+    setup: str = "",
+    row_factory: RowFactory[Any] = tuple_row,
+) -> list[Any]:
+    """Return the rows of one query in a `read_only_transaction`, in one round trip instead of four if it can.
+
+    The server runs the statements of one message as a transaction. Such a message cannot have parameters,
+    and its string literals are parsed before any of its settings apply.
+    """
+    has_standard_strings = conn.info.parameter_status("standard_conforming_strings") == "on"
+    if values or not (conn.autocommit and _is_outermost(conn) and has_standard_strings):
+        with read_only_transaction(conn, lock_seconds=lock_seconds, setup=setup):
+            return conn.cursor(row_factory=row_factory).execute(query, values).fetchall()
+    with _as_query_failure(conn), conn.cursor(row_factory=row_factory) as cursor:
+        cursor.execute(f"{_setup_statements(conn, lock_seconds, setup)}; {query}", values)
+        return cursor.set_result(-1).fetchall()
+
+
+def _is_outermost(conn: Session) -> bool:
+    return conn.info.transaction_status == TransactionStatus.IDLE and conn.isolation_level is None
+
+
+def _setup_statements(conn: Session, lock_seconds: int, setup: str) -> str:
+    start = f"{LOCAL_START};" if _is_outermost(conn) else ""
+    return f"{start}{TRANSACTION_SETUP} SET LOCAL lock_timeout = '{lock_seconds}s'; {setup}"
+
+
+@contextmanager
+def _as_query_failure(conn: Session) -> Iterator[None]:
     try:
-        with conn.transaction():
-            conn.execute(f"{start}{TRANSACTION_SETUP} SET LOCAL lock_timeout = '{lock_seconds}s'")
-            yield conn
+        yield
     except psycopg.Error as error:
         message = format_query_error(str(error), error.sqlstate)
         if isinstance(error, psycopg.errors.InsufficientPrivilege):

@@ -60,13 +60,26 @@ def test_dump_progress_within_a_table_follows_bytes_but_stays_below_100_percent(
     assert 0.9 < dump.share() < 1
 
 
-def test_dump_progress_uses_the_compression_ratio_of_earlier_tables() -> None:
+def test_compressed_bytes_are_no_measure_of_progress() -> None:
     dump = DumpProgress({"a.first": 100 * MB, "a.second": 100 * MB}, "zstd:3")
     dump.feed('pg_dump: dumping contents of table "a.first"')
     dump.advance(10 * MB)
     dump.feed('pg_dump: dumping contents of table "a.second"')
     dump.advance(15 * MB)
-    assert dump.share() == pytest.approx(0.75, abs=0.01)
+    assert dump.share() == 0.5
+    assert not dump.is_reliable()
+
+    dump.measure({"a.first": 0.9, "a.second": 0.2})
+    assert dump.share() == pytest.approx(0.6)
+    assert dump.is_reliable()
+
+
+def test_small_tables_need_no_row_counts_for_an_estimate() -> None:
+    dump = DumpProgress({f"a.t{number}": MB for number in range(100)}, "zstd:3")
+    for number in range(11):
+        dump.feed(f'pg_dump: dumping contents of table "a.t{number}"')
+    assert dump.share() == pytest.approx(0.1)
+    assert dump.is_reliable()
 
 
 def test_parallel_dump_progress_matches_finished_items_to_tables_by_name() -> None:
