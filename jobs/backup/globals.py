@@ -22,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 from jobs.catalog.manifest import LOGINS_KEY, MAX_GLOBALS_BYTES
 from jobs.databases.source import SourceConnection, SourceDatabase
 from jobs.runtime.control import JobControl
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import read_rows
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed
 from pgbr.postgres.client.programs.process import ToolProcess, spawn
 from pgbr.postgres.dump.flags import globals_argv
@@ -127,12 +127,8 @@ def _read_checksum(source: SourceDatabase, connection: SourceConnection, control
         roles="pg_authid" if source.facts.reads_role_passwords else "pg_roles",
         parameters=PARAMETER_GRANTS if source.facts.major >= 15 else "",
     )
-    with (
-        suppress(PgToolsError, psycopg.Error),
-        connection.borrow(CHECKSUM_SECONDS, control) as session,
-        read_only_transaction(session),
-    ):
-        return str(session.execute(query).fetchone() or "")
+    with suppress(PgToolsError, psycopg.Error), connection.borrow(CHECKSUM_SECONDS, control) as session:
+        return str(read_rows(session, query) or "")
     return ""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jobs.restore.access_check.model import PRIVILEGES, DatabaseAccess, Name, Policy, Right, Rules
-from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction, read_rows
 from pgbr.postgres.dumpfiles.script.default_privileges import read_default_privileges
 from pgbr.postgres.introspect.server_roles import inspect_roles
 from pgbr.postgres.restore.saved_roles import Membership, SavedRole, SavedRoles
@@ -68,7 +68,6 @@ LOGINS = "SELECT rolname::text FROM pg_roles WHERE rolcanlogin"
 def read_access(session: Session) -> DatabaseAccess:
     """Return the rules of the schemas, relations, types and routines in the session's database."""
     with read_only_transaction(session):
-        session.execute("SET LOCAL jit = off")
         rows = session.execute(RULES).fetchall()
         oids: set[str] = set()
         for _, owner, _, _, grants, _ in rows:
@@ -95,8 +94,7 @@ def read_access(session: Session) -> DatabaseAccess:
 
 
 def read_policies(session: Session) -> list[Policy]:
-    with read_only_transaction(session):
-        rows = session.execute(POLICIES).fetchall()
+    rows = read_rows(session, POLICIES)
     return [
         Policy(Name(schema, table), name, is_permissive, command, frozenset(roles), conditions)
         for schema, table, name, is_permissive, command, roles, conditions in rows
@@ -106,8 +104,7 @@ def read_policies(session: Session) -> list[Policy]:
 def read_roles(session: Session) -> SavedRoles:
     """Return the server's roles and usable memberships, in the form in which a backup has the source's."""
     found = inspect_roles(session, creating=False)
-    with read_only_transaction(session):
-        logins = {name for (name,) in session.execute(LOGINS)}
+    logins = {name for (name,) in read_rows(session, LOGINS)}
     saved = SavedRoles(memberships={pair: Membership(*pair) for pair in found.usable})
     for name, attributes in found.attributes.items():
         saved.roles[name] = SavedRole(name, set(attributes))

@@ -10,7 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.client.connection.session import (
+    Session,
+    decode_name,
+    name_bytes,
+    read_only_transaction,
+    read_rows,
+)
 from pgbr.postgres.client.errors import QueryFailed, UnmatchedPattern
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dump.flags import Child, DumpFlags
@@ -47,7 +53,9 @@ SIZE = "pg_catalog.pg_table_size(c.oid)"
 # pg_table_size needs a share lock on the table. This estimate from the last VACUUM or ANALYZE does not.
 ESTIMATE = """pg_catalog.current_setting('block_size')::bigint * (GREATEST(c.relpages, 0) + COALESCE(
     (SELECT GREATEST(t.relpages, 0) FROM pg_catalog.pg_class t WHERE t.oid = c.reltoastrelid), 0))"""
-LARGE_OBJECT_SIZE = "SELECT pg_catalog.pg_table_size('pg_catalog.pg_largeobject')"
+LARGE_OBJECT_SIZE = f"""
+    SELECT '{LARGE_OBJECTS}', size FROM pg_catalog.pg_table_size('pg_catalog.pg_largeobject') AS size
+    WHERE size > 0"""  # noqa: S608
 # The options that hold patterns, with the kind of object that they match.
 PATTERN_FIELDS = {
     "schemas": "schema",
@@ -177,14 +185,10 @@ def table_sizes(conn: Session, flags: DumpFlags) -> dict[str, int]:
 def _measure(conn: Session, flags: DumpFlags, size: str) -> dict[str, int]:
     where, values = relations_with_rows(flags)
     query = f"SELECT {QUALIFIED_NAME}, {size} {FROM} WHERE c.relkind = 'r' AND {where}"
-    with read_only_transaction(conn, lock_seconds=2):
-        rows = conn.execute(query, values).fetchall()
-        found = {decode_name(name): int(bytes_ or 0) for name, bytes_ in rows}
-        if flags.dumps_large_objects():
-            row = conn.execute(LARGE_OBJECT_SIZE).fetchone()
-            if row is not None and row[0]:
-                found[LARGE_OBJECTS] = int(row[0])
-    return found
+    if flags.dumps_large_objects():
+        query += f" UNION ALL {LARGE_OBJECT_SIZE}"
+    rows = read_rows(conn, query, values, lock_seconds=2)
+    return {decode_name(name): int(bytes_ or 0) for name, bytes_ in rows}
 
 
 def unmatched_patterns(conn: Session, flags: DumpFlags) -> list[tuple[str, str]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_rows
 from pgbr.postgres.dump.flags import Children, DumpFlags
 from pgbr.postgres.dump.selected_objects import FROM, QUALIFIED_NAME, relations_with_rows
 
@@ -34,9 +34,7 @@ def read_table_files(conn: Session, flags: DumpFlags) -> TableFiles:
     """
     where, values = relations_with_rows(flags)
     query = f"SELECT {QUALIFIED_NAME}, {CURRENT_FILE} {FROM} WHERE c.relkind = 'r' AND {where}"
-    with read_only_transaction(conn):
-        conn.execute(SETUP)
-        return {decode_name(name): file for name, file in conn.execute(query, values).fetchall()}
+    return {decode_name(name): file for name, file in read_rows(conn, query, values, setup=SETUP)}
 
 
 def rewritten_tables(before: TableFiles, after: TableFiles) -> list[str]:

@@ -76,8 +76,7 @@ def fingerprint_transaction(conn: Session) -> Iterator[None]:
     database error.
     """
     try:
-        with read_only_transaction(conn):
-            conn.execute(SETTINGS)
+        with read_only_transaction(conn, setup=SETTINGS):
             allow_any_names(conn)
             yield
     except UnicodeError:

@@ -12,6 +12,7 @@ from pgbr.postgres.client.connection.session import (
     decode_name,
     name_bytes,
     read_only_transaction,
+    read_rows,
 )
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -53,8 +54,7 @@ class LiveTable:
 
 def list_tables(session: Session) -> dict[RelationKey, LiveTable]:
     """Return the tables of the session's database without locking any. Raises `QueryFailed`."""
-    with read_only_transaction(session):
-        rows = session.execute(TABLES).fetchall()
+    rows = read_rows(session, TABLES)
     keys = {oid: (decode_name(schema), decode_name(name)) for schema, name, oid, *_ in rows}
     parents = {oid: parent for _, _, oid, _, parent, *_ in rows}
     tables = {}

@@ -8,7 +8,7 @@ from typing import Any
 
 from psycopg.rows import dict_row
 
-from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_rows
 from pgbr.postgres.client.errors import QueryFailed
 
 # to_jsonb lets one query read columns that only newer versions have (datlocprovider in 15, datlocale in 17).
@@ -131,12 +131,11 @@ def inspect_server(conn: Session) -> ServerFacts:
     Call `refuse_pooler` first, so that these queries never go through a pooler.
     """
     try:
-        with read_only_transaction(conn), conn.cursor(row_factory=dict_row) as cursor:
-            row = cursor.execute(FACTS_QUERY).fetchone()
-        if row is None:
+        rows = read_rows(conn, FACTS_QUERY, row_factory=dict_row)
+        if not rows:
             raise QueryFailed(f'The server does not list the database "{conn.info.dbname}".')
         size = _optional_value(conn, SIZE_QUERY)
-        row |= _access_facts(_optional_value(conn, ACCESS_QUERY))
+        row = rows[0] | _access_facts(_optional_value(conn, ACCESS_QUERY))
         facts = _build_facts(row, None if size is None else int(size), system_identifier(conn))
         check_storable(asdict(facts))
     except (TypeError, ValueError, LookupError, AttributeError):
@@ -166,11 +165,10 @@ def system_identifier(conn: Session) -> str:
 def _optional_value(conn: Session, query: str, default: object = None) -> Any:
     """Return the single value that a query selects, or `default` if it fails or returns no row."""
     try:
-        with read_only_transaction(conn):
-            row = conn.execute(query).fetchone()
+        rows = read_rows(conn, query)
     except QueryFailed:
         return default
-    return row[0] if row else default
+    return rows[0][0] if rows else default
 
 
 def _access_facts(found: dict[str, Any] | None) -> dict[str, Any]:

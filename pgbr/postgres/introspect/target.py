@@ -7,7 +7,7 @@ from typing import Any, LiteralString
 
 from psycopg.rows import dict_row
 
-from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_rows
 from pgbr.postgres.client.errors import QueryFailed, UnsupportedTarget
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.introspect.server import system_identifier
@@ -305,8 +305,8 @@ def _query_facts(maintenance: Session, inside: Session | None, name: str) -> dic
 
 def _fetch_row(session: Session, query: LiteralString, **values: Any) -> dict[str, Any]:
     """Return the query's only row as a dict, or {} if there is none."""
-    with read_only_transaction(session), session.cursor(row_factory=dict_row) as cursor:
-        return cursor.execute(query, values).fetchone() or {}
+    rows = read_rows(session, query, values, row_factory=dict_row)
+    return rows[0] if rows else {}
 
 
 def _database_size(session: Session, name: str) -> int | None:
