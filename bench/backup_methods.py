@@ -74,7 +74,12 @@ def bare_s3(place: Installation, *options: str) -> Run:
 
 
 def pgbr(
-    place: Installation, storage: Storage, pids: Sequence[int], flags: Mapping[str, Any] | None = None
+    place: Installation,
+    storage: Storage,
+    pids: Sequence[int],
+    flags: Mapping[str, Any] | None = None,
+    *,
+    keep: bool = False,
 ) -> Run:
     """Time a pgbr backup through the queue. `pids` are the worker's processes."""
     before, server = cpu(pids), server_cpu_seconds(place)
@@ -82,7 +87,8 @@ def pgbr(
     spent = cpu(pids).since(before)
     assert row.started_at is not None
     assert row.completed_at is not None
-    place.delete(row)
+    if not keep:
+        place.delete(row)
     return Run(
         seconds=(row.completed_at - row.started_at).total_seconds(),
         waited=(row.completed_at - queued.created_at).total_seconds(),

@@ -69,8 +69,7 @@ class Installation:
     """The source database, storages and tools that a benchmark works with.
 
     `size` is the size of the source database in bytes, and `environment` has the variables that a client tool
-    needs to connect to it. `scratch` is on the same disk as the backup directory. `postmaster` is the process
-    id of the source server.
+    needs to connect to it. `scratch` is on the same disk as the backup directory.
     """
 
     user: User
@@ -81,7 +80,11 @@ class Installation:
     folder: Storage
     scratch: Path
     server: servers.TestServer
-    postmaster: int
+
+    @property
+    def postmaster(self) -> int:
+        """The process id of the source server."""
+        return self.server.cluster.pid() or 0
 
     @property
     def s3(self) -> s3server.S3Server:
@@ -92,15 +95,18 @@ class Installation:
     def bucket(self) -> Storage:
         return _bucket()
 
-    def with_database(self, name: str, fill: Callable[[str], int]) -> Installation:
-        """Return this installation with a new source database. `fill` takes its URL and returns its size."""
+    def with_database(self, name: str, fill: Callable[[str], int], port: int = 0) -> Installation:
+        """Return this installation with a new source database. `fill` takes its URL and returns its size.
+
+        pgbr and the client tools connect to `port`, if it is given.
+        """
         url = self.server.create_database(name)
         size = fill(url)
         self.server.execute(sql.SQL("CHECKPOINT"))
-        database = register(self.user, name, url, by=self.user)
-        return replace(
-            self, database=database, size=size, environment=self.environment | {"PGDATABASE": name}
-        )
+        port = port or self.server.port
+        database = register(self.user, name, url.replace(f":{self.server.port}/", f":{port}/"), by=self.user)
+        environment = self.environment | {"PGDATABASE": name, "PGPORT": str(port)}
+        return replace(self, database=database, size=size, environment=environment)
 
     @contextmanager
     def worker(self) -> Iterator[RunningWorker]:
@@ -171,7 +177,6 @@ def house(major: int, megabytes: int = 0, *, durable: bool = False) -> Iterator[
             folder=default_storage(),
             scratch=scratch,
             server=server,
-            postmaster=server.cluster.pid() or 0,
         )
 
 

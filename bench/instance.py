@@ -101,13 +101,13 @@ def running_instance(checkout: Path = CHECKOUT, /, **variables: str) -> Iterator
 
 
 @contextmanager
-def sampled(read: Callable[[], Value]) -> Iterator[list[Value]]:
+def sampled(read: Callable[[], Value], seconds: float = SAMPLE_SECONDS) -> Iterator[list[Value]]:
     """Yield a list that collects the results of `read` while the block runs."""
     done = threading.Event()
     samples = [read()]
 
     def sample() -> None:
-        while not done.wait(SAMPLE_SECONDS):
+        while not done.wait(seconds):
             samples.append(read())
 
     with ThreadPoolExecutor(1) as pool:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
-import subprocess
 import tempfile
 import time
 from contextlib import ExitStack
@@ -23,6 +22,7 @@ from bench import large_source
 from bench.instance import Instance, allocated_bytes, job_seconds, running_instance
 from bench.large_requests import Requests, count_requests
 from bench.large_source import CHANGED_PERCENT, query
+from bench.physical_methods import pipe
 from bench.processes import MB, own_processes, watched
 from bench.report import Aim, Section, add_json_option, at_most, conclude
 from bench.termination import exit_on_sigterm
@@ -115,28 +115,19 @@ class Measurement:
         argv += ["-Ft", "-D", "-", "-X", "none", "-c", "fast"]
         started = time.monotonic()
         with path.open("wb") as file:
-            _pipe(argv, ["zstd", "-q", "-3", "-T2"], file.fileno(), cluster.tools.environment())
+            pipe(argv, ["zstd", "-q", "-3", "-T2"], file.fileno(), cluster.tools.environment())
             os.fsync(file.fileno())
         self._record(way, time.monotonic() - started, path.stat().st_size)
 
     def _bare_unpack(self) -> None:
         path, data, started = self._folder / "bare.tar.zst", self._folder / "data", time.monotonic()
         data.mkdir()
-        _pipe(["zstd", "-dc", str(path)], ["tar", "-x", "-C", str(data)])
+        pipe(["zstd", "-dc", str(path)], ["tar", "-x", "-C", str(data)])
         seconds, space = time.monotonic() - started, allocated_bytes(data)
         shutil.move(data / "backup_manifest", self._folder)
         shutil.rmtree(data)
         path.unlink()
         self._record(BARE_UNPACK, seconds, space)
-
-
-def _pipe(
-    first: list[str], second: list[str], output: int | None = None, environment: dict[str, str] | None = None
-) -> None:
-    with subprocess.Popen(first, stdout=subprocess.PIPE, env=environment) as process:
-        subprocess.run(second, stdin=process.stdout, stdout=output, check=True)
-    if process.returncode:
-        raise SystemExit(f"{first[0]} failed.")
 
 
 def measure(megabytes: int, given: argparse.Namespace) -> tuple[dict[str, Line], list[Requests], str]:

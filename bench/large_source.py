@@ -42,8 +42,15 @@ def loading(source: TestServer, **settings: str) -> Iterator[str]:
     """Create the database "source", and yield its URL while the server has settings for fast loading."""
     url = source.create_database("source")
     source.execute(GRANT_PRIVILEGES)
+    with fast_settings(source, **settings):
+        yield url
+
+
+@contextmanager
+def fast_settings(source: TestServer, **settings: str) -> Iterator[None]:
+    """Restart for fast loading, and after the block with PostgreSQL's defaults and `settings`."""
     _restart(source, {"wal_level": "minimal", "max_wal_senders": "0", "maintenance_work_mem": "256MB"})
-    yield url
+    yield
     _restart(source, DEFAULT_SETTINGS | settings)
 
 

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import os
-import socket
-import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -21,8 +18,8 @@ from bench.instance import Instance, new_instance
 from jobs.models import RestoreJob, WalFile
 from pgbr.embedded import server as embedded
 from tests import servers
+from tests.delaying_proxy import DelayingProxy
 from tests.environment import HOME
-from tests.proxy import Proxy
 from tests.waiting import until
 from tests.workers import CHECKOUT
 
@@ -33,31 +30,6 @@ PERCENT = f"""
 SELECT max(floor((progress ->> 'share')::numeric * 100))::int
 FROM {RestoreJob._meta.db_table} WHERE completed_at IS NULL
 """
-
-
-class DelayingProxy(Proxy):
-    """A proxy that delays all responses. As on a real network, the delays of pipelined ones overlap."""
-
-    def __init__(self, port: int, seconds: float) -> None:
-        self._seconds = seconds
-        super().__init__(("127.0.0.1", port))
-
-    def _pump(self, pair: Any, upwards: bool) -> None:
-        sink = pair.server if upwards else pair.client
-        with suppress(OSError):  # Nagle's algorithm would add another delay.
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if upwards:
-            super()._pump(pair, upwards)
-            return
-        with ThreadPoolExecutor(1) as line, suppress(OSError):
-            while data := pair.server.recv(65536):
-                line.submit(_send_at, time.monotonic() + self._seconds, sink, data)
-        pair.close()
-
-
-def _send_at(due: float, sink: socket.socket, data: bytes) -> None:
-    time.sleep(max(due - time.monotonic(), 0))
-    sink.sendall(data)
 
 
 @dataclass(frozen=True)
