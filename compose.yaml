@@ -17,8 +17,8 @@ x-without-web-secrets: &without-web-secrets
   OIDC_CLIENT_SECRET_FILE: ""
 
 x-pgbr: &pgbr
+  # Each service gets its own image name, because concurrent builds of one name can fail. They share all layers.
   build: .
-  image: pgbr
   restart: unless-stopped
   logging: *logging
   env_file: .env
@@ -48,7 +48,8 @@ services:
     volumes:
       - database:/var/lib/postgresql/data
     healthcheck:
-      test: ["CMD", "pg_isready", "--username", "pgbr", "--dbname", "pgbr"]
+      # While the image creates the database, a temporary server answers on the socket, but not over TCP.
+      test: ["CMD", "pg_isready", "--host", "127.0.0.1", "--username", "pgbr", "--dbname", "pgbr"]
       interval: 2s
       retries: 30
 

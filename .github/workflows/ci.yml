@@ -80,3 +80,40 @@ jobs:
           test "$(docker wait pgbr)" = 0
       - if: failure()
         run: docker logs pgbr
+
+  # This job has not been run yet. See "What is tested" in docs/install.md.
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Start the services
+        timeout-minutes: 20
+        run: |
+          deploy/container/make-env
+          docker compose up --detach --build
+          for service in web worker; do
+            until docker compose exec -T "$service" /app/deploy/container/healthy; do sleep 2; done
+          done
+      - name: Back up and restore a database
+        run: |
+          sql() { docker compose exec -T db psql --username pgbr --dbname "$1" -At --command "$2"; }
+          pgbr() { docker compose exec -T web pgbr "$@"; }
+          password=$(sed -n 's/^POSTGRES_PASSWORD=//p' .env)
+          checksum="SELECT md5(string_agg(code, '' ORDER BY id)) FROM orders"
+
+          sql pgbr "CREATE DATABASE shop"
+          sql shop "CREATE TABLE orders AS SELECT id, md5(id::text) AS code FROM generate_series(1, 10000) id"
+          pgbr user login-link > /dev/null # This creates the first user.
+          echo "postgresql://pgbr:$password@db:5432/shop" | pgbr database add shop --url -
+          pgbr backup shop
+          pgbr restore latest:shop --into shop --as shop_copy
+          original=$(sql shop "$checksum")
+          restored=$(sql shop_copy "$checksum")
+          test "$restored" = "$original"
+      - if: failure()
+        run: docker compose logs
+      - if: always()
+        run: docker compose down --volumes

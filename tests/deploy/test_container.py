@@ -106,6 +106,15 @@ def test_health_check_ignores_the_liveness_file_of_another_containers_worker(tmp
         assert run(SCRIPTS / "healthy", *role, PGBR_HOME=str(tmp_path), PORT=str(free_port())).returncode == 1
 
 
+def test_no_two_compose_services_build_the_same_image_name() -> None:
+    names = [service.get("image", name) for name, service in services().items() if "build" in service]
+    assert len(set(names)) == len(names) > 0
+
+
+def test_compose_probes_the_database_over_tcp() -> None:
+    assert "pg_isready --host 127.0.0.1" in " ".join(services()["db"]["healthcheck"]["test"])
+
+
 def test_compose_stop_grace_periods_exceed_the_graceful_shutdown_times() -> None:
     grace = {name: int(services()[name]["stop_grace_period"].rstrip("s")) for name in ("web", "worker")}
     assert grace["worker"] > settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
