@@ -39,7 +39,7 @@ from jobs.pitr.moved_databases import dismiss_named
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.points.recovery_points import point_as_dict
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
-from jobs.pitr.recovery.latest import resolve_time, store_held_wal
+from jobs.pitr.recovery.latest import resolve_bound, resolve_time, store_held_wal
 from jobs.pitr.servers import find_server, require_superuser, server_for
 from jobs.pitr.setup import enable, grace, preflight
 from jobs.pitr.setup.options import PitrSettings, find_allowed_storage, save_recovery_settings
@@ -81,7 +81,9 @@ class PointsQuery(PageQuery):
 class TransactionSearch(RequestBody):
     model_config = {"json_schema_extra": {"examples": [{"table": "orders", "since": "2 hours ago"}]}}
 
-    since: str | None = Field(None, description="A time (default zone: UTC). Default: at most a day ago.")
+    since: str | None = Field(
+        None, description="A time or a day (default zone: UTC). Default: at most a day ago."
+    )
     until: str | None = Field(None, description="A time. Default: now.")
     table: str = Field("", description="Only changes to this table, as `name` or `schema.name`.")
     min_rows: int = Field(
@@ -236,7 +238,7 @@ def search_transactions(request: HttpRequest, name: str, body: TransactionSearch
 
     def read_time(field: str, text: str | None) -> datetime | None:
         with value_of(field, ServiceError):
-            return None if text is None else resolve_time(server, text).at
+            return None if text is None else resolve_bound(server, text, is_end=field == "until")
 
     with value_of("private_key"):
         keys = parse_private_keys(body.private_key or "")

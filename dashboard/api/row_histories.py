@@ -21,7 +21,7 @@ from dashboard.api.restores import WRITE_ONLY
 from dashboard.api.schemas import Job, RequestBody, Time
 from jobs import services
 from jobs.errors import ServiceError, as_invalid_value
-from jobs.pitr.recovery.latest import resolve_time
+from jobs.pitr.recovery.latest import resolve_bound
 from jobs.requests.build import MAX_KEY_CHARS
 from jobs.requests.row_history import history_server, read_query
 from jobs.row_history.enqueue import HistoryOrder, check_order, enqueue_history
@@ -55,7 +55,7 @@ class HistoryOptions(RequestBody):
 class HistoryRequest(RequestBody):
     database: str = Field(description="The name in pgbr of a database with point-in-time recovery.")
     table: str = Field("", description="With `options.search`, the default is all tables.")
-    since: str | None = Field(None, description="A time, as for a recovery. Default: a day before `until`.")
+    since: str | None = Field(None, description="A time or a day. Default: a day before `until`.")
     until: str | None = Field(None, description="Default: now.")
     limit: int = Field(DEFAULT_LIMIT, description="The maximum number of changes whose values are listed.")
     options: HistoryOptions = Field(default_factory=HistoryOptions)
@@ -146,5 +146,5 @@ def _order(user: User, body: HistoryRequest) -> HistoryOrder:
     for name, text in (("since", body.since), ("until", body.until)):
         if text is not None:
             with as_invalid_value(name, ServiceError):
-                given[name] = resolve_time(server, text).at
+                given[name] = resolve_bound(server, text, is_end=name == "until")
     return HistoryOrder(server, database, read_query(body.table, limit=body.limit, **given), keys)

@@ -24,7 +24,7 @@ from jobs.catalog.latest import LATEST_PREFIX, choose_backup, newest_backup
 from jobs.history.feed.filters import id_prefix_range
 from jobs.history.listing import unstarted_jobs
 from jobs.models import BackupJob, Database, PitrServer, Storage
-from jobs.pitr.recovery.times import format_time, lacks_date, parse_time
+from jobs.pitr.recovery.times import format_time, lacks_date, parse_bound, parse_time
 from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
 from pgbr.postgres.options import AUTO, Field
@@ -160,7 +160,19 @@ def _read_logical_line() -> str:
 
 def read_time(text: str, notify: Callable[[str], object]) -> datetime:
     """Parse a typed time, and tell the user through `notify` which date it has if they gave none."""
-    moment = parse_time(text)
+    return _announce(text, parse_time(text), notify)
+
+
+def read_bound(server: PitrServer, text: str, notify: Callable[[str], object], *, is_end: bool) -> datetime:
+    """Like `read_moment`, for the start or the end of a search, which can also be a whole day."""
+    from jobs.pitr.recovery.latest import is_latest
+
+    if is_latest(text):
+        return read_moment(server, text, notify).at
+    return _announce(text, parse_bound(text, is_end=is_end), notify)
+
+
+def _announce(text: str, moment: datetime, notify: Callable[[str], object]) -> datetime:
     if lacks_date(text):
         notify(f"{' '.join(text.split())} is read as {format_time(moment)}.")
     return moment

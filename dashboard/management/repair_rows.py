@@ -16,6 +16,7 @@ from jobs.kinds import ROW_HISTORY
 from jobs.models.history import Status
 from jobs.repair.order import recorded_report
 from jobs.repair.permissions import RowValues, find_repair, view_rows
+from jobs.repair.rows.reasons import for_display
 from jobs.repair.rows.report import CommonValue, Group, Sample
 from jobs.row_history.stored import StoredHistory, find_history, view_history
 from pgbr.logs import escape_controls
@@ -71,8 +72,9 @@ def _format_groups(groups: list[Group], common_values: list[CommonValue]) -> lis
     for group in groups:
         text = str(group)
         if common := by_group.get(group.id):
-            column = f"{common.column} " if len(group.columns) > 1 else ""
-            text += f", {column}most often to {_value(common.value)}"
+            label = "most common new value" if group.rows > 1 else "new value"
+            column = f" of {common.column}" if len(group.columns) > 1 else ""
+            text += f", {label}{column}: {_value(common.value)}"
         rows.append([group.id, f"{group.conflicts:,}", escape_controls(text)])
     return format_table(["GROUP", "CONFLICTS", "CHANGE TO REVERT"], rows)
 
@@ -91,8 +93,8 @@ def _format_samples(table: str, samples: list[Sample]) -> list[str]:
 def _action(sample: Sample) -> str:
     action = "no change" if sample.action == "none" else sample.action
     if sample.stays:
-        action = "in the way" if sample.conflict else "inserted, stays"
-    return f"{action} (conflict: {sample.conflict})" if sample.conflict else action
+        action = "conflicting row" if sample.conflict else "inserted, stays"
+    return f"{action} (conflict: {for_display(sample.conflict)})" if sample.conflict else action
 
 
 def _cell(sample: Sample, name: str) -> str:

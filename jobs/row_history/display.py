@@ -53,6 +53,22 @@ def changed_values(change: RowChange) -> list[tuple[str, list[Excerpt]]]:
 
 def describe_counts(entry: Entry) -> str:
     """Return a phrase such as "deleted 2 matching rows". The transaction may have changed others."""
-    return join_names(
-        [f"{kind} {pluralize(count, 'matching row')}" for kind, count in entry.counts.items() if count]
-    )
+    phrases = []
+    for kind, count in entry.counts.items():
+        if not count:
+            continue
+        rows = count - _repeated_updates(entry) if kind == "updated" else count
+        phrase = f"{kind} {pluralize(rows, 'matching row')}"
+        phrases.append(phrase if rows == count else f"{phrase} ({count:,} updates)")
+    return join_names(phrases)
+
+
+def _repeated_updates(entry: Entry) -> int:
+    """Return how many of the listed updates changed a row that the transaction had already updated."""
+    rows = []
+    for change in entry.changes:
+        # The key of a table without one is the whole row, which different rows can share.
+        kept_its_key = change.key and change.key.keys().isdisjoint(change.old or ())
+        if change.kind == "updated" and kept_its_key:
+            rows.append((change.table, *change.key.items()))
+    return len(rows) - len(set(rows))

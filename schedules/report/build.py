@@ -10,8 +10,10 @@ from django.contrib.auth.models import User
 from django.utils import timezone
 
 from jobs.access.roles import Role, is_database_limited, owner_label, require_role, sees_all_users, visible_to
+from jobs.health.protection import server_of
 from jobs.models import Database
 from jobs.models.instance import Instance
+from jobs.models.pitr import PitrServer
 from jobs.pitr.recovery.times import format_time
 from pgbr.storage.s3.retention import GOVERNANCE
 from schedules.locks.status import GOVERNANCE_NOTE, database_locks
@@ -50,6 +52,7 @@ def build_report(period: Period, *, by: User) -> PeriodReport:
         history_since = None
     _add_gaps(by, Period(history_since or period.since, period.until), lifetimes, rows.visible)
     _add_locks(by, databases, rows.visible)
+    _add_server_drills(databases, rows.visible)
     _note_additions(period, databases, rows.visible)
     _note_overdue_schedules(by, period, rows.visible)
     notes = [] if history_since is None else [_incomplete_history(history_since)]
@@ -109,6 +112,16 @@ def _add_locks(user: User, databases: Mapping[UUID, Database], rows: Mapping[Sub
         rows[pk].lock, rows[pk].pitr_lock = locks.dump, locks.pitr
         if GOVERNANCE in locks.states:
             rows[pk].notes.append(GOVERNANCE_NOTE)
+
+
+def _add_server_drills(databases: Mapping[UUID, Database], rows: Mapping[Subject, Row]) -> None:
+    """Repeat a server's drills for its databases, as the Overview counts them as their restore tests."""
+    drilled = {row.name: row for row in rows.values() if row.kind == SERVER and row.drills}
+    servers = list(PitrServer.objects.filter(name__in=drilled).order_by("-enabled", "-created_at"))
+    for pk, database in databases.items():
+        server = server_of(database, servers)
+        if server and pk in rows:
+            rows[pk].server_drills = drilled[server.name].drill_summary
 
 
 def _note_additions(period: Period, databases: Mapping[UUID, Database], rows: Mapping[Subject, Row]) -> None:

@@ -51,7 +51,8 @@ class Row:
     """The figures for a database, a removed database, or a server with point-in-time recovery.
 
     `partial`, `encrypted` and `offsite` count some of the `completed` runs. `drills` are oldest first.
-    The locks are those at the time of the report, not of its period.
+    The locks are those at the time of the report, not of its period. `server_drills` summarizes the
+    drills of point-in-time recovery that also tested this database.
     """
 
     name: str
@@ -68,6 +69,7 @@ class Row:
     lock: Lock | None = None
     pitr_lock: Lock | None = None
     drills: list[Drill] = field(default_factory=list)
+    server_drills: str = ""
     notes: list[str] = field(default_factory=list)
 
     @property
@@ -80,6 +82,14 @@ class Row:
         """The number of drills with each result, such as "4 passed, 1 failed"."""
         counts = self.drill_counts.items()
         return ", ".join(f"{count} {result.replace('_', ' ')}" for result, count in counts if count)
+
+    @property
+    def all_drills(self) -> str:
+        """The drills of its dumps and of its server, such as "4 passed; whole server: 1 passed"."""
+        parts = [self.drill_summary] if self.drills else []
+        if self.server_drills:
+            parts.append(f"whole server: {self.server_drills}")
+        return "; ".join(parts)
 
     @property
     def slowest_restore(self) -> float | None:

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 
 from django.utils import timezone
 
 from jobs.errors import InvalidValue, ServiceError
-from jobs.pitr.recovery.times import FIRST_YEAR, LAST_YEAR, MAX_LENGTH, format_time, parse_time
+from jobs.pitr.recovery.times import WHOLE_DAY, format_time, parse_bound
 
 DEFAULT_DAYS = 30
-DATE = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -30,7 +28,7 @@ def read_period(since: str | None, until: str | None, zone: tzinfo = UTC) -> Per
     time without a backup. By default it ends now and starts at midnight, 30 days before its end.
     """
     now = timezone.now()
-    end = now if until is None else min(now, _read("until", until, zone, days_later=1))
+    end = now if until is None else min(now, _read("until", until, zone))
     first_day = end.astimezone(zone).date() - timedelta(days=DEFAULT_DAYS)
     start = _midnight(first_day, zone) if since is None else _read("since", since, zone)
     if start >= end:
@@ -39,21 +37,12 @@ def read_period(since: str | None, until: str | None, zone: tzinfo = UTC) -> Per
     return Period(start, end)
 
 
-def _read(field: str, text: str, zone: tzinfo, days_later: int = 0) -> datetime:
-    text = text.strip()
-    if not DATE.fullmatch(text):
-        try:
-            return parse_time(text, zone)
-        except ServiceError as error:
-            raise InvalidValue(field, f'{error} A date such as "2025-03-01" also works.') from error
-    invalid = InvalidValue(field, f'{text[:MAX_LENGTH]!r} is not a valid date, such as "2025-03-01".')
+def _read(field: str, text: str, zone: tzinfo) -> datetime:
     try:
-        day = date.fromisoformat(text)
-    except ValueError:
-        raise invalid from None
-    if not FIRST_YEAR <= day.year <= LAST_YEAR:
-        raise invalid
-    return _midnight(day + timedelta(days=days_later), zone)
+        return parse_bound(text, zone, is_end=field == "until")
+    except ServiceError as error:
+        hint = "" if WHOLE_DAY.fullmatch(text.strip()) else ' A date such as "2025-03-01" also works.'
+        raise InvalidValue(field, f"{error}{hint}") from error
 
 
 def _midnight(day: date, zone: tzinfo) -> datetime:

@@ -55,7 +55,7 @@ def test_script_is_reverted_in_ten_clicks_without_wal(open_page, start_worker, s
             page.keyboard.insert_text(source.url("clone"))
             shot(page, "clone-form")
             page.get_by_role("button", name="Dump and preview").click()
-        page.get_by_label("price changed (300 rows, most often to 0").check()
+        page.get_by_label("price changed (300 rows, most common new value: 0").check()
         preview_selection(page)
         page.get_by_label("Type shop").click()
         page.keyboard.type("shop")

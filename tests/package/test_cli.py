@@ -88,6 +88,14 @@ def test_an_unknown_command_gets_a_suggestion(manage, typed, meant):
     assert f"Did you mean `python manage.py {meant}`?\nRun `python manage.py --help`" in done.stderr
 
 
+@pytest.mark.parametrize("words", [["add"], ["add", "shop", "--url", "x"], ["create", "shop"]])
+def test_a_verb_without_its_noun_gets_the_usual_commands(manage, words):
+    assert (
+        "Did you mean `python manage.py database add` or `python manage.py schedule add`"
+        in manage(*words).stderr
+    )
+
+
 def test_usage_text_shows_the_command_as_it_was_invoked(manage):
     python = os.path.relpath(sys.executable, CHECKOUT)
 

@@ -36,7 +36,7 @@ from jobs.pitr.setup.options import (
     parse_recovery_settings,
     save_recovery_settings,
 )
-from jobs.pitr.source.source_settings import WAL_LIMIT
+from jobs.pitr.source.source_settings import slot_limit
 from jobs.pitr.wal import upload_interval
 from jobs.restore.preflight.finding import Finding
 from jobs.services import find_database
@@ -233,15 +233,14 @@ class Command(UserCommand):
             self.print_json(identity | state | values)
             return
         self.print_line(printable(f"Point-in-time recovery is enabled for {server.name} ({server.address})."))
+        settings = inspection.facts.settings if inspection.facts else server.source_settings
+        limit = slot_limit(server.max_retained_bytes, settings)
         is_only_full = any(isinstance(each, preflight.SkippedIncrementals) for each in inspection.findings)
         for label, value in (
             ("storage", f"{server.storage.name}, for {pluralize(server.keep_days, 'day')}"),
             ("second storage", second or "none"),
             ("WAL uploads", upload_interval.describe(server.upload_seconds)),
-            (
-                "slot",
-                f"{server.slot_name}, given up above {format_limit(_slot_limit(server, inspection))} of WAL",
-            ),
+            ("slot", f"{server.slot_name}, given up above {format_limit(limit)} of WAL"),
             ("base backups", "only full ones with this release of PostgreSQL" if is_only_full else ""),
             (
                 "next base backup",
@@ -263,15 +262,6 @@ class Command(UserCommand):
         if server.managed_by:
             notice = f"Applying {server.managed_by} will overwrite changes, so make the same ones there."
             self.print_notice(printable(notice))
-
-
-def _slot_limit(server: PitrServer, inspection: preflight.Inspection) -> int:
-    """Return the lower of pgbr's and the server's limit on the WAL that the slot keeps, in bytes."""
-    settings = inspection.facts.settings if inspection.facts else server.source_settings
-    megabytes = settings.get(WAL_LIMIT, "")
-    if not megabytes.isdecimal():  # It is unknown or unlimited.
-        return server.max_retained_bytes
-    return min(server.max_retained_bytes, int(megabytes) * 2**20)
 
 
 def _find_database(user: User, name: str) -> Database:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import shlex
+from argparse import SUPPRESS, Action, ArgumentParser, Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
@@ -24,6 +25,12 @@ from jobs.requests.build import build_restore
 from pgbr.invocation import command
 
 CHUNK_BYTES = 1 << 20
+
+
+class _ReferToRecovery(Action):
+    def __call__(self, parser: ArgumentParser, _: Namespace, value: Any, flag: str | None = None) -> NoReturn:
+        example = f"{command('recover')} NAME {flag} {shlex.quote(printable(value))} --into NAME --as COPY"
+        parser.error(f"A restore loads one backup. To go back to a point in time, run `{example}`.")
 
 
 class Command(TargetCommand):
@@ -51,6 +58,7 @@ class Command(TargetCommand):
             metavar="PATH",
             help="private key of an encrypted backup, used only for this restore (- for stdin)",
         )
+        parser.add_argument("--at", "--before", action=_ReferToRecovery, help=SUPPRESS)
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import read_time
+from dashboard.management.arguments import read_bound
 from dashboard.management.base import Refused, UserCommand
 from dashboard.management.text import format_table, format_time, printable
 from jobs.pitr.points.recovery_points import DEFAULT_LIMIT, list_points, point_as_dict
@@ -45,7 +45,9 @@ class Command(UserCommand):
         )
         if not 1 <= limit <= MAX_LIMIT:
             raise Refused(f"--limit must be between 1 and {MAX_LIMIT}.")
-        since = None if options["since"] is None else read_time(options["since"], self.print_notice)
+        since = None
+        if options["since"] is not None:
+            since = read_bound(server, options["since"], self.print_notice, is_end=False)
         store_held_wal(server)
         points, chains = list_points(server, since, limit + 1), chains_of(server)
         rows = []

@@ -6,12 +6,12 @@ import shlex
 from argparse import BooleanOptionalAction
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from datetime import UTC
+from datetime import UTC, datetime
 from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import read_keys, read_moment
+from dashboard.management.arguments import read_bound, read_keys
 from dashboard.management.base import Refused, UserCommand
 from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
@@ -77,12 +77,13 @@ class Command(UserCommand):
         )
         super().add_arguments(parser)
 
+    def _bound(self, server: PitrServer, text: str | None, *, is_end: bool) -> datetime | None:
+        return None if text is None else read_bound(server, text, self.print_notice, is_end=is_end)
+
     def handle(self, **options: Any) -> None:
         server = find_server(options["name"], self.acting_user(options))
-        since, until = (
-            None if options[name] is None else read_moment(server, options[name], self.print_notice).at
-            for name in ("since", "until")
-        )
+        since = self._bound(server, options["since"], is_end=False)
+        until = self._bound(server, options["until"], is_end=True)
         keys = parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else []
         if options["ids"] and (options["json"] or not options["run"]):
             raise Refused("--ids needs --run, and cannot be combined with --json.")

@@ -79,7 +79,7 @@ def _cells(row: Row) -> list[str]:
         printable(row.owner),
         *(str(getattr(row, name)) for name in export.COUNTS),
         format_seconds(row.gap.seconds if row.gap else None),
-        row.drill_summary or "-",
+        row.all_drills or "-",
         format_seconds(row.slowest_restore),
         _lock(row.lock) + (f"; PITR {_lock(row.pitr_lock)}" if row.pitr_lock else ""),
     ]

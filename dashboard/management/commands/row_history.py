@@ -9,7 +9,7 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.core.management.base import CommandError, CommandParser
 
-from dashboard.management.arguments import read_keys, read_moment
+from dashboard.management.arguments import read_bound, read_keys
 from dashboard.management.base import Refused
 from dashboard.management.history_text import format_coverage, format_recovery
 from dashboard.management.repair_rows import RowsCommand
@@ -98,7 +98,7 @@ class Command(RowsCommand):
         period = {}
         for name in ("since", "until"):
             if options[name] is not None:
-                period[name] = read_moment(server, options[name], self.print_notice).at
+                period[name] = read_bound(server, options[name], self.print_notice, is_end=name == "until")
         query = read_query(
             options["table"] or "",
             search=options["search"] or "",

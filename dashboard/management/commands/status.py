@@ -11,7 +11,7 @@ from django.utils import timezone
 from dashboard.management.arguments import add_database_filter
 from dashboard.management.base import UserCommand
 from dashboard.management.text import format_elapsed, format_table, format_time, printable
-from dashboard.monitoring.overview.databases import DatabaseRow, status_label, summarize
+from dashboard.monitoring.overview.databases import DatabaseRow, summarize
 from dashboard.monitoring.overview.state import OverviewState
 from jobs import services
 from jobs.alarms.incidents import STOP_WRITERS_FIRST
@@ -77,7 +77,7 @@ class Command(UserCommand):
 
 def _cells(row: DatabaseRow, protection: Protection) -> list[str]:
     name = f"{row.database.name} ({row.owner})" if row.owner else row.database.name
-    status = status_label(row, protection)
+    status = row.state.label
     return [printable(name), status, _loss(row, protection), _last_test(protection), _next_run(row)]
 
 

@@ -20,6 +20,7 @@ from jobs.models.pitr import BaseBackup, PitrServer
 from jobs.models.storage import CopyState
 from jobs.pitr.wal_verification import WalResult, verify_wal
 from jobs.services import find_database, visible_to
+from pgbr.invocation import command
 from pgbr.util.text import pluralize
 
 MAX_LISTED = 3
@@ -30,7 +31,7 @@ class Command(UserCommand):
     help = (
         "Verify the checksums of stored backups and of the WAL after base backups, and repair WAL from its "
         "other copy. Exit with status 1 if a copy remains corrupt, missing or unreachable. Workers also "
-        "verify each backup, but no WAL, every VERIFY_DAYS days."
+        "verify each backup, but no WAL, every VERIFY_DAYS days. To test that a backup restores, run a drill."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -78,6 +79,9 @@ class Command(UserCommand):
             self.print_line(f"{total - failed} of {total} passed verification.")
         if failed:
             raise SystemExit(1)
+        if not options["json"]:
+            drill = command("backups drill latest:NAME")
+            self.print_notice(f"Checksums do not show that a backup restores. To test that, run `{drill}`.")
 
     def _print_result(self, copy: BackupCopy, result: VerifyResult, *, as_json: bool) -> None:
         if as_json:

@@ -35,7 +35,7 @@ from jobs.catalog.compiled_columns import compiled_columns
 from jobs.catalog.usable_copies import not_lost, surviving_copies
 from jobs.health.problem_kinds import Severity
 from jobs.health.problems import Problem
-from jobs.health.protection import Protection, is_only_target
+from jobs.health.protection import is_only_target
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Proof, Status
 from jobs.models.scope_queries import has_data, preferred_value
@@ -97,7 +97,7 @@ APPEARANCE = {
     DatabaseState.DISPROVEN: ("failed", "Drill failed"),
     DatabaseState.CHANGED: ("warning", "Data changed"),
     DatabaseState.OVERDUE: ("warning", "Overdue"),
-    DatabaseState.NEVER: ("cancelled", "No backup"),
+    DatabaseState.NEVER: ("cancelled", "No dump"),  # Point-in-time recovery may have a base backup.
     DatabaseState.SCHEMA_ONLY: ("warning", "Schema only"),
     DatabaseState.DRILL_FAILED: ("warning", "Drill not passed"),
     DatabaseState.STALLED: ("warning", "PITR stalled"),
@@ -342,13 +342,6 @@ def filter_rows(found: Sequence[DatabaseRow], state: str, name: str) -> list[Dat
         for row in found
         if (state not in list(DatabaseState) or row.state == state) and term in row.database.name.casefold()
     ]
-
-
-def status_label(row: DatabaseRow, protection: Protection) -> str:
-    """Return the label of a database's state. With point-in-time recovery, it does have a base backup."""
-    if row.state is DatabaseState.NEVER and protection.uses_wal:
-        return "No dump"
-    return row.state.label
 
 
 def summarize(found: Sequence[DatabaseRow], now: datetime | None = None) -> str:

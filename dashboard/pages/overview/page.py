@@ -46,10 +46,6 @@ class TableRow:
     history: DailyHistory
     protection: Protection
 
-    @property
-    def status(self) -> str:
-        return databases.status_label(self.row, self.protection)
-
 
 def overview_context(user: User, params: Mapping[str, str], *, show_checklist: bool = True) -> dict[str, Any]:
     """Return the template context of the Overview.

@@ -26,7 +26,7 @@ from jobs.errors import InvalidValue, ServiceError
 from jobs.models import PitrServer, RecoveryPoint, RestoreJob
 from jobs.models.history import REPAIR, Status
 from jobs.pitr.points.recovery_points import table_pattern
-from jobs.pitr.recovery.times import parse_time
+from jobs.pitr.recovery.times import parse_bound
 from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Listing, Query, list_transactions
 from jobs.pitr.transactions.summary import (
@@ -270,6 +270,8 @@ class SearchForm(PointInTimeForm):
     def _time(self, name: str) -> datetime | None:
         try:
             text = self.cleaned_data[name]
-            return parse_time(text, timezone.get_current_timezone()) if text else None
+            return (
+                parse_bound(text, timezone.get_current_timezone(), is_end=name == "until") if text else None
+            )
         except ServiceError as error:
             raise ValidationError(str(error)) from error

@@ -45,6 +45,7 @@ from jobs.pitr.setup import enable, grace, preflight
 from jobs.pitr.setup.options import save_recovery_settings
 from jobs.pitr.setup.other_hosts import has_unchecked_failover
 from jobs.pitr.source import slot
+from jobs.pitr.source.source_settings import slot_limit
 from jobs.pitr.transactions.search import Query, list_transactions
 from jobs.pitr.wal import upload_interval
 from jobs.pitr.windows import chains_of
@@ -94,6 +95,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         f"Point-in-time recovery of {server.name}",
         server=server,
         view=view,
+        slot_limit=slot_limit(server.max_retained_bytes, server.source_settings),
         period=period,
         periods=[(key, label) for key, (label, _) in PERIODS.items()],
         search=search,

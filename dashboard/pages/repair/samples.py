@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from jobs.repair.rows.reasons import for_display
 from jobs.repair.rows.report import Sample
 
 ACTIONS = {"insert": "Insert", "update": "Update", "delete": "Delete", "none": "No change"}
@@ -48,7 +49,7 @@ def sample_tables(samples: Sequence[Sample]) -> list[SampleTable]:
 
 
 def _urgency(samples: list[Sample]) -> tuple[bool, bool]:
-    """The page folds the later tables, so those with a row in the way or in conflict come first."""
+    """The page folds the later tables, so those with conflicts come first."""
     conflicts = [sample for sample in samples if sample.conflict]
     return any(sample.stays for sample in conflicts), bool(conflicts)
 
@@ -61,7 +62,7 @@ def _table(samples: list[Sample]) -> SampleTable:
         marks.update(name for name, cell in row.items() if cell.is_marked)
     columns = sorted(first.columns, key=lambda name: (name not in first.key, -marks[name]))
     rows = [
-        SampleRow(_action(sample), sample.conflict, [row[name] for name in columns])
+        SampleRow(_action(sample), for_display(sample.conflict or ""), [row[name] for name in columns])
         for sample, row in zip(samples, cells, strict=True)
     ]
     return SampleTable(first.table, columns, first.key, rows)
@@ -69,7 +70,7 @@ def _table(samples: list[Sample]) -> SampleTable:
 
 def _action(sample: Sample) -> str:
     if sample.stays:
-        return "In the way" if sample.conflict else "Newer row, stays"
+        return "Conflicting row" if sample.conflict else "Newer row, stays"
     return ACTIONS[sample.action]
 
 

@@ -15,7 +15,7 @@ from dashboard.pages.pitr.time_form import OptionalKeyForm, has_wal_without_key
 from jobs.errors import InvalidValue, ServiceError, as_invalid_value
 from jobs.models import CatalogNames, Database, PitrServer
 from jobs.pitr.points.catalog_names import DatabaseNames
-from jobs.pitr.recovery.latest import resolve_time
+from jobs.pitr.recovery.latest import resolve_bound
 from jobs.pitr.servers import name_on_server
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.report import KINDS
@@ -111,10 +111,11 @@ class HistoryForm(OptionalKeyForm):
         elif column or value:
             missing = "known_value" if column else "known_column"
             raise InvalidValue(missing, "Enter both a column and its value, or neither to see all rows.")
+        zone = timezone.get_current_timezone()
         for name in ("since", "until"):
             if values[name]:
                 with as_invalid_value(name, ServiceError):
-                    given[name] = resolve_time(self.server, values[name], timezone.get_current_timezone()).at
+                    given[name] = resolve_bound(self.server, values[name], zone, is_end=name == "until")
         query = read_query(values["table"], search=values["search"], **given)
         return HistoryOrder(self.server, self.database, query, values["private_key"])
 

@@ -28,7 +28,7 @@ from jobs.pitr.setup import other_hosts
 from jobs.pitr.setup.grace import pending_deletions
 from jobs.pitr.setup.preflight import LIMIT_SQL
 from jobs.pitr.source import slot, slot_losses
-from jobs.pitr.source.source_settings import UNLIMITED, WAL_LIMIT
+from jobs.pitr.source.source_settings import UNLIMITED, WAL_LIMIT, slot_limit
 from jobs.pitr.wal import upload_interval
 from jobs.pitr.windows import chains_of
 from pgbr.invocation import command
@@ -294,12 +294,16 @@ def _drill(server: PitrServer) -> Iterator[PitrProblem]:
 
 def _retained_wal(server: PitrServer) -> Iterator[PitrProblem]:
     retained = server.retained_bytes or 0
-    if retained > server.max_retained_bytes * RETAINED_WARNING_SHARE:
+    limit = slot_limit(server.max_retained_bytes, server.source_settings)
+    if retained > limit * RETAINED_WARNING_SHARE:
+        is_ours = limit == server.max_retained_bytes
+        loss = "pgbr drops the slot" if is_ours else "the server invalidates the slot"
         detail = (
-            f"The slot keeps {format_bytes(retained)} on the server's disk. Above "
-            f"{format_limit(server.max_retained_bytes)}, pgbr drops the slot, which ends the recovery window."
+            f"The slot keeps {format_bytes(retained)} on the server's disk. Above {format_limit(limit)}, "
+            f"{loss}, which ends the recovery window."
         )
-        remedy = "Check that the storage is reachable and fast enough, or raise the limit."
+        setting = "the limit" if is_ours else WAL_LIMIT
+        remedy = f"Check that the storage is reachable and fast enough, or raise {setting}."
         yield PitrProblem(server.name, Kind.WAL_RETAINED, detail, remedy)
 
 

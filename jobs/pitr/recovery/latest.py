@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 from jobs.errors import Conflict
 from jobs.models.pitr import PitrServer, WalGap
-from jobs.pitr.recovery.times import format_time, parse_time
+from jobs.pitr.recovery.times import format_time, parse_bound, parse_time
 from jobs.pitr.servers import older_servers
 from jobs.pitr.source.source_access import EXPECTED_ERRORS, source_conninfo
 from jobs.pitr.wal.upload_interval import extra_lag, request_upload
@@ -34,6 +34,11 @@ class Moment:
 
 def is_latest(text: str) -> bool:
     return text.strip().lower() == "latest"
+
+
+def resolve_bound(server: PitrServer, text: str, zone: tzinfo = UTC, *, is_end: bool) -> datetime:
+    """Return the start or the end of a search: "latest", or a time or day for `parse_bound`."""
+    return resolve_time(server, text).at if is_latest(text) else parse_bound(text, zone, is_end=is_end)
 
 
 def resolve_time(server: PitrServer, text: str, zone: tzinfo = UTC) -> Moment:

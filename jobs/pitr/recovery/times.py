@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo, available_timezones
 
 from jobs.errors import ServiceError
@@ -13,18 +13,20 @@ MAX_LENGTH = 100
 EXAMPLES = '"14:30", "2025-03-01 14:30:05", "2025-03-01T14:30:05.250+01:00" or "10 minutes ago"'
 ABSOLUTE = re.compile(
     r"(?:(?P<date>\d{4}-\d\d-\d\d)[T _]|(?P<day>today|yesterday) (?:at )?)?"
-    r"(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?)(?: ?(?P<half>[ap])\.?m\b\.?)? ?(?P<zone>.*)",
+    r"(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?|(?= ?[ap]\.?m\b))"  # "3am" has no rest.
+    r"(?: ?(?P<half>[ap])\.?m\b\.?)? ?(?P<zone>.*)",
     re.ASCII | re.IGNORECASE,
 )
 OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?(?: UTC)?", re.ASCII | re.IGNORECASE)
 RELATIVE = re.compile(
-    r"(\d{1,5}) ?(s|secs?|seconds?|m|mins?|minutes?|h|hours?|d|days?) ago", re.ASCII | re.IGNORECASE
+    r"(\d{1,5} ?|an? |one )(s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) ago",
+    re.ASCII | re.IGNORECASE,
 )
 WHOLE_DAY = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.ASCII | re.IGNORECASE)
 PERIOD_END = re.compile(r"- ?(\d\d?:\d\d)", re.ASCII)
 OFFSET_MINUTES = range(-12 * 60, 14 * 60 + 1, 15)  # No time zone has any other offset.
 DAYS_AGO = {"today": 0, "yesterday": 1}
-UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
 FIRST_YEAR, LAST_YEAR = 1970, 9998
 
 
@@ -41,7 +43,8 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
     ago = RELATIVE.fullmatch(text)
     if ago:
         amount, unit = ago.groups()
-        seconds = int(amount) * UNIT_SECONDS[unit[0].lower()]
+        count = int(amount) if amount[0].isdigit() else 1
+        seconds = count * UNIT_SECONDS[unit[0].lower()]
         return datetime.now(UTC) - timedelta(seconds=seconds)
     # Neither is guessed: as the end of a repair's period, "20m" could count from its start or from now.
     if RELATIVE.fullmatch(f"{text} ago"):
@@ -72,8 +75,38 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
     return _localize(naive, _find_zone(given) if given else zone)
 
 
+def parse_bound(text: str, zone: tzinfo = UTC, *, is_end: bool) -> datetime:
+    """Return the start or the end of a period to read, as `parse_time` does, but also accept a whole day.
+
+    The period includes that day in `zone`, and today ends now. A job that writes must use `parse_time`.
+    """
+    text = text.strip()
+    if not WHOLE_DAY.fullmatch(text):
+        return parse_time(text, zone)
+    now = datetime.now(UTC)
+    today = now.astimezone(zone).date()
+    day = _read_day(text, today)
+    if is_end and day == today:
+        return now
+    if is_end:
+        day += timedelta(days=1)
+    return datetime.combine(day, time(), zone).astimezone(UTC)
+
+
+def _read_day(text: str, today: date) -> date:
+    if text.lower() in DAYS_AGO:
+        return today - timedelta(days=DAYS_AGO[text.lower()])
+    with suppress(ValueError):
+        day = date.fromisoformat(text)
+        if FIRST_YEAR <= day.year <= LAST_YEAR:
+            return day
+    raise ServiceError(f'{text!r} is not a valid date, such as "2025-03-01".')
+
+
 def lacks_date(text: str) -> bool:
-    """Return whether `parse_time` has to choose the date of a typed time."""
+    """Return whether pgbr has to choose the date of a typed time or day."""
+    if text.strip().lower() in DAYS_AGO:
+        return True
     found = ABSOLUTE.fullmatch(" ".join(text.split()))
     return found is not None and not found["date"]
 

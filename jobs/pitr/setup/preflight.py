@@ -293,6 +293,13 @@ def _missing_key(storage: str) -> Finding:
 
 
 def _cautions(facts: SourceFacts, own_slot: str) -> Iterator[Finding]:
+    if not (facts.may_create_databases or facts.in_recovery):
+        yield Finding(
+            "warn",
+            f"The role {facts.role} lacks the CREATEDB privilege",
+            "Streaming and repairs work without it, but recovering a whole database on this server does not.",
+            f"As a PostgreSQL superuser, run: ALTER ROLE {facts.role} CREATEDB;",
+        )
     for name in facts.slots:
         if slot.is_permanent_name(name) and name != own_slot:
             yield Finding(

@@ -40,6 +40,7 @@ SELECT current_setting('server_version_num')::int / 10000 AS major,
     pg_has_role('pg_read_all_stats', 'USAGE') AS reads_all_stats,
     quote_ident(session_user) AS role,
     (SELECT rolsuper OR rolreplication FROM pg_roles WHERE rolname = session_user) AS may_replicate,
+    (SELECT rolsuper OR rolcreatedb FROM pg_roles WHERE rolname = session_user) AS may_create_databases,
     coalesce(host(inet_client_addr()), '') AS client_address,
     pg_backend_pid() <> %(pid)s AS is_proxied,
     (SELECT count(*) FROM pg_stat_replication) AS senders,
@@ -67,6 +68,7 @@ class SourceFacts:
     settings: dict[str, str]
     role: str
     may_replicate: bool
+    may_create_databases: bool
     client_address: str
     uses_tls: bool
     is_proxied: bool

@@ -71,6 +71,14 @@ WHERE name IN ({", ".join(f"'{name}'" for name in RECORDED_SETTINGS)})
 """  # noqa: S608  # built only from constants
 
 
+def slot_limit(own_limit: int, settings: Mapping[str, str]) -> int:
+    """Return the lower of pgbr's and the server's limit on the WAL that the slot keeps, in bytes."""
+    megabytes = settings.get(WAL_LIMIT, "")
+    if not megabytes.isdecimal():  # It is unknown or unlimited.
+        return own_limit
+    return min(own_limit, int(megabytes) * 2**20)
+
+
 def read_source_settings(conn: Session) -> dict[str, str]:
     """Return the server-wide values, in the base units of pg_settings. May raise a psycopg error.
 

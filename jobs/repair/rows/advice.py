@@ -95,7 +95,7 @@ class Advice:
             reasons.KEEP if conflict.columns else reasons.REMEDIES.get(conflict.template, reasons.CORRECT)
         )
         if conflict.template == reasons.TAKEN and conflict.table in self.report.doubted:
-            remedy = reasons.TRUST  # The row in the way is somebody else's, and must stay.
+            remedy = reasons.TRUST  # The conflicting row is somebody else's, and must stay.
         if self.against_skipping:
             return remedy.resolving
         return f"{remedy.resolving} {remedy.skipping}".strip()

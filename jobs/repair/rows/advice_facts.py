@@ -14,10 +14,10 @@ from jobs.repair.rows.advice import CHANGE_TIME, COUNT
 from jobs.repair.rows.catalog import LiveColumn, Reference
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.column_types import is_number
-from jobs.repair.rows.conflicts import rows_in_the_way
+from jobs.repair.rows.conflicts import conflicting_rows
 from jobs.repair.rows.counters import changed_counters
 from jobs.repair.rows.links import read_links
-from jobs.repair.rows.report import IN_THE_WAY, MAX_SAMPLES, RepairReport, Sample
+from jobs.repair.rows.report import HOLDS_VALUE, MAX_SAMPLES, RepairReport, Sample
 from jobs.repair.rows.staging import Staged, has_rows
 from jobs.repair.rows.summary import decode_values, sample_values
 from jobs.restore.tables.batches import run_together
@@ -140,7 +140,7 @@ def _words(name: str) -> set[str]:
     return {word.removesuffix("s") for word in name.lower().split("_")}
 
 
-def samples_in_the_way(session: Session, staged: Staged, report: RepairReport) -> Iterator[Sample]:
+def conflicting_samples(session: Session, staged: Staged, report: RepairReport) -> Iterator[Sample]:
     """Yield the live rows that have a unique value of a returning one. Its sample shows a taken key."""
     live = staged.live
     taken = {
@@ -150,7 +150,7 @@ def samples_in_the_way(session: Session, staged: Staged, report: RepairReport) -
         if reasons.TAKEN.format(index.name) not in taken or index == live.identity:
             continue
         query = f"""SELECT {sample_values("r", staged.names)} FROM {staged.rows} r
-            WHERE (pgbr_leaf, pgbr_tid) IN ({rows_in_the_way(staged, index)} LIMIT {MAX_SAMPLES})"""
+            WHERE (pgbr_leaf, pgbr_tid) IN ({conflicting_rows(staged, index)} LIMIT {MAX_SAMPLES})"""
         for (values,) in session.execute(query):
-            reason = IN_THE_WAY.format(index.name)
+            reason = HOLDS_VALUE.format(index.name)
             yield Sample(live.name, "none", staged.names, None, decode_values(values), live.key, [], reason)

@@ -100,7 +100,7 @@ def _marking_violations(staged: Staged, checks: Sequence[Check]) -> Iterator[str
     yield _analysis(staged)
 
 
-def rows_in_the_way(staged: Staged, index: UniqueIndex) -> str:
+def conflicting_rows(staged: Staged, index: UniqueIndex) -> str:
     """Return a query for the positions of the live rows that have a conflict's value in an index."""
     values, equal = _index_values(index)
     reason = sql.quote(reasons.TAKEN.format(index.name))

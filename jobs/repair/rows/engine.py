@@ -285,7 +285,7 @@ def _with_samples(
     samples: list[Sample] = []
     for staged, counts, own in zip(tables, report.tables, summary.sample_rows(session, tables), strict=True):
         if is_pending:
-            samples += advice_facts.samples_in_the_way(session, staged, report)
+            samples += advice_facts.conflicting_samples(session, staged, report)
         samples += own
         if counts.inserted:
             samples += staying.samples(session, staged)

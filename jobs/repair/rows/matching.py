@@ -8,7 +8,7 @@ from psycopg import sql
 
 from jobs.repair.rows.catalog import LiveColumn, as_text, column_list, same_text
 from jobs.repair.rows.column_types import adjusted_value
-from jobs.repair.rows.reasons import DELETED_LATER, NOT_FOUND, REWRITTEN
+from jobs.repair.rows.reasons import BACK_TO_OLD_NUMBER, DELETED_LATER, NOT_FOUND, REWRITTEN
 from jobs.repair.rows.staging import NO_CONFLICT, Staged, same_value
 from pgbr.util.text import quote_identifier
 
@@ -113,7 +113,7 @@ def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> st
         WHEN {CANNOT_ADJUST} = ANY (s.states) THEN 'NULL or an overflow prevents adjusting '
             || array_to_string({_columns_in(staged, CANNOT_ADJUST)}, ', ')
         WHEN {NUMBER_IS_BACK} = ANY (s.states)
-            THEN 'changed later in ' || array_to_string({clashing}, ', ') || ', back to the old number'
+            THEN 'changed later in ' || array_to_string({clashing}, ', ') || '{BACK_TO_OLD_NUMBER}'
         WHEN {IDENTITY} = ANY (s.states) THEN 'a GENERATED ALWAYS identity column cannot be updated'
     END"""
 

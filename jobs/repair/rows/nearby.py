@@ -24,11 +24,11 @@ class Relation(StrEnum):
 
 
 EXPLANATIONS = {
-    Relation.DELETED_PARENTS: "The selected deleted rows refer to some of them.",
-    Relation.SAME_DELETED_ROWS: "Some of them were then deleted.",
-    Relation.REFERS_TO_DELETED: "Some of them refer to the deleted rows.",
-    Relation.SAME_ROWS: "The selected transactions changed some of them too.",
-    Relation.REFERS_TO_CHANGED: "Some of them refer to the changed rows.",
+    Relation.DELETED_PARENTS: "The selected deleted rows refer to at least one of these rows.",
+    Relation.SAME_DELETED_ROWS: "At least one of these rows was then deleted.",
+    Relation.REFERS_TO_DELETED: "At least one of these rows refers to a deleted row.",
+    Relation.SAME_ROWS: "The selected transactions also changed at least one of these rows.",
+    Relation.REFERS_TO_CHANGED: "At least one of these rows refers to a changed row.",
 }
 # Normal use also changes a row such as a project's counter, or that project's other rows.
 LOOSE = (Relation.SAME_ROWS, Relation.REFERS_TO_CHANGED)

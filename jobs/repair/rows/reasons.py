@@ -27,6 +27,7 @@ PARENT_SKIPPED = "its parent in {} has a conflict"
 PARENT_REUSED = "another row may have taken the key of its parent in {}"
 PARENT_MISSING = "its parent in {} is missing"
 REFERRED_TO = "rows of {} still refer to it"
+BACK_TO_OLD_NUMBER = ", back to the old number"  # follows "changed later in" and the columns
 
 
 class Remedy(NamedTuple):
@@ -70,6 +71,14 @@ REMEDIES = {
 # The field of `Policy` that resolves a conflict.
 CHOICES = {REUSED_KEY: "trust_keys", PARENT_REUSED: "trust_keys", EDITED_AND_DELETED: "discard_edits"}
 MIXED_TEMPLATES = (MIXED, BOTH_CHANGED, EDITED_AND_DELETED)
+
+
+def for_display(reason: str) -> str:
+    """Return a stored reason as people read it. Only the JSON keeps a released text that is unclear."""
+    if not reason.endswith(BACK_TO_OLD_NUMBER):
+        return reason
+    start = reason.removesuffix(BACK_TO_OLD_NUMBER)
+    return f"{start}, which now has its value from before the mistake, either by a correction or by chance"
 
 
 def template_of(reason: str) -> str:

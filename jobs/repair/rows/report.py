@@ -17,7 +17,7 @@ MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
 MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
 MAX_TABLES_SHOWN = 10
 KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
-IN_THE_WAY = 'it has the value of a returning row in "{}"'  # as a sample's `conflict`
+HOLDS_VALUE = 'it has the value of a returning row in "{}"'  # as a sample's `conflict`
 STOP_WRITERS = (
     "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
     "take the keys of the rows that should come back."
@@ -97,7 +97,7 @@ class Conflict:
     columns: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
-        return f"{pluralize(self.rows, 'row')} of {self.table}: {self.reason}"
+        return f"{pluralize(self.rows, 'row')} of {self.table}: {reasons.for_display(self.reason)}"
 
     @property
     def template(self) -> str:

@@ -24,6 +24,7 @@ def test_backup_waits_for_its_job_and_logs_and_status_describe_it(manage, shop, 
     (status,) = manage("status", "--json").objects
     assert status["databases"][0]["protected_until"] == backup.started_at.isoformat()
     assert "of changes" in manage("status", shop).out
+    assert "backups drill" in manage("verify", shop).err
 
 
 @pytest.mark.slow
@@ -48,6 +49,14 @@ def test_migrate_with_a_database_points_to_the_right_command(manage, line, code)
     assert "secret" not in done.err
 
 
+@pytest.mark.slow
+def test_restore_to_a_time_points_to_recover(manage):
+    done = manage("restore", "shop", "--at", "an hour ago")
+
+    assert done.code == 2
+    assert "recover NAME --at 'an hour ago' --into" in done.err
+
+
 def test_backup_list_points_to_the_listing(call, shop):
     done = call("enqueue_backup", "list")
 
@@ -66,7 +75,7 @@ def test_status_shows_the_overviews_state_and_problems(call, shop, client, super
     assert [one["kind"] for one in status["problems"]] == [
         one.kind.key for group in page["groups"] for one in group.items
     ]
-    assert "shop      No backup  everything" in text
+    assert "shop      No dump  everything" in text
     assert "runworker" in text
 
 

@@ -41,14 +41,17 @@ def test_the_checklists_sql_is_enough_for_recovery_and_a_copy(superuser, is_owne
         check_connection(shop)
         enable = reverse("pitr-enable", args=[shop.pk])
         assert "lacks the REPLICATION privilege" in client.get(enable).text
+        assert "lacks the CREATEDB privilege" in client.get(enable).text
 
         overview = client.get("/admin/").text
         assert enable in overview
+        assert "pg_hba.conf" in overview
         script = html.unescape(re.search(r'id="step-sql"[^>]*>(.*?)</pre>', overview, re.DOTALL)[1])
         psql = [source.cluster.tools.bin / "psql", "-Xq", "-vON_ERROR_STOP=1", source.superuser_url()]
         subprocess.run(psql, input=script, text=True, check=True)
 
         until(lambda: "is unlimited" not in client.get(enable).text, "the server has reloaded")
+        assert "lacks the" not in client.get(enable).text
         assert client.post(enable, Form(client.get(enable).text).sent("go")).status_code == 302
         with streaming(PitrServer.objects.get()) as streamer:
             run_base_backups(streamer)

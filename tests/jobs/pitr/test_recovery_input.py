@@ -9,7 +9,7 @@ import pytest
 
 from jobs.errors import ServiceError
 from jobs.pitr.recovery import times, unpack
-from jobs.pitr.recovery.times import format_time, parse_time
+from jobs.pitr.recovery.times import format_time, parse_bound, parse_time
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.errors import CorruptArchive
 
@@ -70,6 +70,9 @@ def test_a_time_without_a_date_is_the_most_recent_one_in_its_zone(monkeypatch):
         ("09:00 UTC-10:00", "2025-10-26 19:00:00"),
         ("08:00 America/Lima", "2025-10-26 13:00:00"),
         ("2:30 PM", "2025-10-26 13:30:00"),
+        ("3am", "2025-10-26 02:00:00"),
+        ("yesterday 3 PM", "2025-10-26 14:00:00"),
+        ("2025-10-01 12am UTC", "2025-10-01 00:00:00"),
         ("12:10am", "2025-10-26 23:10:00"),
         ("12:10 p.m. UTC", "2025-10-26 12:10:00"),
         ("Yesterday 14:30", "2025-10-26 13:30:00"),
@@ -81,7 +84,10 @@ def test_a_time_without_a_date_is_the_most_recent_one_in_its_zone(monkeypatch):
         parse_time("02:30", BERLIN)
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("now", 0), ("90s ago", 90), ("2 Hours ago", 7200)])
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("now", 0), ("90s ago", 90), ("2 Hours ago", 7200), ("an hour ago", 3600), ("1 week ago", 604800)],
+)
 def test_relative_times_such_as_2_hours_ago_are_parsed(text, seconds):
     before = datetime.now(UTC)
     assert before <= parse_time(text) + timedelta(seconds=seconds) <= datetime.now(UTC)
@@ -92,7 +98,18 @@ def test_relative_times_such_as_2_hours_ago_are_parsed(text, seconds):
     [
         *(
             (text, "not a date with a time")
-            for text in ("", "14:30 PM", "0:30 AM", "14", "25:30", "1/3/2025 14:30", "\0")
+            for text in (
+                "",
+                "14:30 PM",
+                "0:30 AM",
+                "14",
+                "13pm",
+                "3am-4",
+                "a month ago",
+                "25:30",
+                "1/3/2025 14:30",
+                "\0",
+            )
         ),
         ("2025-02-30 10:00", "not a date with a time"),
         ("0001-01-01 00:00+05", "not a date with a time"),
@@ -121,6 +138,19 @@ def test_relative_times_such_as_2_hours_ago_are_parsed(text, seconds):
 def test_invalid_or_ambiguous_recovery_times_are_refused(text, message):
     with pytest.raises(ServiceError, match=message):
         parse_time(text)
+
+
+def test_a_search_includes_the_whole_day_that_starts_or_ends_it():
+    assert format_time(parse_bound(" 2025-10-26", BERLIN, is_end=False)) == "2025-10-25 22:00:00 UTC"
+    assert format_time(parse_bound("2025-10-26", BERLIN, is_end=True)) == "2025-10-26 23:00:00 UTC"
+    before = datetime.now(UTC)
+    start = parse_bound("Yesterday", is_end=False)
+    assert before - timedelta(days=2) < start <= datetime.now(UTC) - timedelta(days=1)
+    assert (start.hour, start.minute) == (0, 0)
+    assert before <= parse_bound("today", is_end=True) <= datetime.now(UTC)
+    for text in ("2025-02-30", "9999-12-31"):
+        with pytest.raises(ServiceError, match="not a valid date"):
+            parse_bound(text, is_end=True)
 
 
 def packed(*members: tuple[str, bytes], size: int = 1) -> list[bytes]:

@@ -21,7 +21,7 @@ def test_number_that_a_later_write_brought_back_is_a_conflict_and_can_be_adjuste
     shop.run(ACCOUNTS)
     changes = shop.mistake("UPDATE accounts SET balance = balance - 10")
     shop.run("UPDATE accounts SET balance = balance + 10 WHERE uid = 1")
-    with pytest.raises(HasConflicts, match=r"old number.*--adjust-column public.accounts.balance.*keep it"):
+    with pytest.raises(HasConflicts, match=r"by chance.*--adjust-column public.accounts.balance.*keep it"):
         shop.repair(changes)
 
     shop.repair(changes, adjust_columns=("accounts.balance",))

@@ -202,9 +202,11 @@ def test_previewed_group_is_applied_and_its_value_is_only_in_the_rows(make_live)
     preview = live.restores.finish(job_id)
     assert "secret" not in recorded(preview)
     (line,) = (
-        one for one in live.command("wait_job", str(job_id)).out.splitlines() if "most often to secret" in one
+        one
+        for one in live.command("wait_job", str(job_id)).out.splitlines()
+        if "most common new value: secret" in one
     )
-    assert line.endswith("3 rows of public.products: note changed, most often to secret")
+    assert line.endswith("3 rows of public.products: note changed, most common new value: secret")
 
     apply = ("enqueue_repair", live.database.name, f"--apply={job_id}", "--yes", "--json")
     assert "names no group" in live.command(*apply, "--group=0").err

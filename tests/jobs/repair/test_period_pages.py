@@ -46,7 +46,7 @@ def test_period_reverts_only_the_ticked_group_and_shows_its_value_only_to_operat
     client = browser(backed_up.user)
     page = preview_period(client, backed_up)
     path, groups = page.wsgi_request.path, boxes(page, "group")
-    notes = f"note changed (3 rows, most often to &lt;b&gt;{MARKER})"
+    notes = f"note changed (3 rows, most common new value: &lt;b&gt;{MARKER})"
     assert {label: ticked for label, (_, ticked) in groups.items()} == {
         notes: False,
         "deleted (2 rows)": False,

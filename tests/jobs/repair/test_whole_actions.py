@@ -164,7 +164,7 @@ def test_skipping_is_advised_only_for_a_row_that_no_other_depends_on(repairs):
     text = printed(repairs, preview)
     for shown in (page_of(repairs, preview), text):
         assert "Do not skip" in shown
-        assert re.search("in the way.*Newcomer", shown, re.IGNORECASE | re.DOTALL)
+        assert re.search("conflicting row.*Newcomer", shown, re.IGNORECASE | re.DOTALL)
     assert "--skip-conflicts" not in text
 
     shop.run("UPDATE page SET path = '0102' WHERE id = 5")

@@ -147,3 +147,12 @@ def test_the_search_from_a_database_lists_only_its_transactions(repairs, client)
     assert str(own) in found
     assert str(other) not in found
     assert str(other) in client.post(url, {"min_rows": 1}).text
+
+
+def test_a_row_that_a_transaction_updated_twice_counts_once(repairs, history):
+    shop = repairs.start(TABLES)
+    shop.commit("UPDATE users SET plan = 'free' WHERE id = 47; UPDATE users SET visits = 1 WHERE id = 47")
+
+    said = history("--table=users", "--since=yesterday", "--until=today")
+    assert "updated 1 matching row (2 updates)" in said.out, said.err
+    assert "yesterday is read as" in said.err
