@@ -19,12 +19,13 @@ from jobs.pitr.recovery.record import record_base_backup
 from jobs.queue.job import Job
 from jobs.repair import rules, stored, truncations
 from jobs.repair.enqueue import check_target
+from jobs.repair.from_backup.comparison import Comparison
 from jobs.repair.from_transaction.changes import transaction_changes
 from jobs.repair.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.key_evidence import KeyEvidence
 from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
-from jobs.repair.rows.changes import Changes
+from jobs.repair.rows.changes import Changes, Identifiers
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
@@ -52,6 +53,9 @@ COMMITTED_BEFORE = (
 OLDER_PREVIEW = (
     "An earlier release stored the rows of job {} without saying which transaction changed what, so applying "
     "them could write wrong rows. Start a new preview."
+)
+UNCHECKED_KEYS = (
+    "An earlier release stored the rows of job {} without checking their keys, and {}. Start a new preview."
 )
 LOCK_RETRY_SECONDS = 1.0
 UNSEARCHED_WAL = "not all later WAL could be searched for a sequence that was set back"
@@ -206,27 +210,52 @@ class _Run:
             self.changes = replace(self._transaction_changes(UNSEARCHED_WAL), nearby=changes.nearby)
             self.is_stored = None
             changes = self._read_source(lock, evidence.history)
-        if evidence.complete(changes):
+        if self.has_previewed_rows and self._lacks_identifiers(changes):
+            changes = self._check_older_preview(changes, lock, evidence)
+        elif evidence.complete(changes):
             self.is_stored = None
         return changes
 
+    def _lacks_identifiers(self, changes: Changes) -> bool:
+        """Up to 1.3.0, the rows of a backup or a time were stored without saying which database had them."""
+        return isinstance(self.order.source, OldState) and changes.source == Identifiers()
+
+    def _check_older_preview(self, changes: Changes, lock: TargetLock, evidence: KeyEvidence) -> Changes:
+        """Read the source again to learn whether the target was replaced, and refuse if keys were reissued.
+
+        The preview has then taken strangers for the old rows, and lacks those rows.
+        """
+        try:
+            current = self._compare(lock, evidence.history).changes
+        except (JobFailed, ServiceError) as error:
+            reason = f"their source cannot be read again: {str(error).rstrip('.')}"
+            raise JobFailed(UNCHECKED_KEYS.format(self.order.preview_id, reason)) from error
+        changes = replace(changes, source=current.source)
+        if current.reissued or evidence.complete(changes):
+            raise JobFailed(UNCHECKED_KEYS.format(self.order.preview_id, "some may belong to other rows now"))
+        return changes
+
     def _read_source(self, lock: TargetLock, history: KeyHistory) -> Changes:
-        order, source = self.order, self.order.source
+        source = self.order.source
         changes = self.changes or self._stored_changes()
         if isinstance(source, Transactions):
             changes = changes or self._transaction_changes()
             changes.emptied.extend(self.control.retry_on_outage(partial(truncations.truncated_by, source)))
         if changes:
             return changes
-        assert isinstance(source, OldState)  # noqa: S101  # There is no other kind.
+        comparison = self._compare(lock, history)
+        self.shown = comparison.samples
+        return comparison.changes
+
+    def _compare(self, lock: TargetLock, history: KeyHistory) -> Comparison:
+        """Compare a backup or a time with the target, or with the end of the period."""
+        order = self.order
         reader = SourceReader(
             self.job, order.selection, self.flags, order.keys, history, lock, self.folder, self.control
         )
         origins = self.origins or recover_states(self.job, order, self.folder, self.control)
-        read = reader.between if isinstance(source, Period) else reader.since
-        comparison = read(*origins, map_columns=order.policy.map_columns)
-        self.shown = comparison.samples
-        return comparison.changes
+        read = reader.between if isinstance(order.source, Period) else reader.since
+        return read(*origins, map_columns=order.policy.map_columns)
 
     def _transaction_changes(self, replay_reason: str = "") -> Changes:
         source, keys = self.order.source, self.order.keys
@@ -257,6 +286,8 @@ class _Run:
         if changes and len(transactions_of(self.row.repair or {})) > 1 and not changes.is_set:
             if holder.id == self.order.preview_id:
                 raise JobFailed(OLDER_PREVIEW.format(holder.id))
+            changes = None
+        if changes and self._lacks_identifiers(changes) and self.order.preview_id is None:
             changes = None
         if changes is None:
             shutil.rmtree(folder, ignore_errors=True)

@@ -1,0 +1,171 @@
+"""The upgrade of a 1.3.0 instance with histories, previews, skipped rows, routine rules and Undo data."""
+
+import csv
+import json
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.jobs.pitr.conftest import make_source as make_source
+from tests.jobs.pitr.conftest import source as source
+from tests.jobs.pitr.streamed import run
+from tests.workers import CHECKOUT, SHORT, process_environment
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+RELEASE = "ce3faa94"
+ACCOUNTS = """
+CREATE TABLE {0} (id serial PRIMARY KEY, name text, plan text DEFAULT 'pro');
+INSERT INTO {0} (name) SELECT md5(n::text) FROM generate_series(1, 100) n
+"""
+POSTS = "CREATE TABLE posts (title text PRIMARY KEY, user_id int REFERENCES users)"
+
+
+@dataclass
+class Instance:
+    checkout: Path
+    environment: dict
+
+    def attempt(self, *arguments):
+        argv = [sys.executable, "manage.py", *arguments]
+        return subprocess.run(
+            argv, cwd=self.checkout, env=self.environment, capture_output=True, text=True, check=False
+        )
+
+    def run(self, *arguments):
+        done = self.attempt(*arguments)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def result(self, *arguments):
+        return json.loads(self.run(*arguments, "--json").splitlines()[-1])
+
+    def preview(self, *options):
+        return self.result("repair", "shop", *options, "--preview")["id"]
+
+    def history(self, table):
+        """Return a history's job, and an option for each of its transactions."""
+        job = self.result("history", "shop", f"--table={table}", "--only=updated", "--only=deleted")
+        return job, [f"--transaction={entry['transaction']}" for entry in job["history"]["entries"]]
+
+    def protect(self):
+        self.run("pitr", "enable", "shop", "--no-drills")
+        self.run("pitr", "base-backup", "shop")
+
+    def upgrade(self):
+        self.checkout = CHECKOUT
+        assert "0056" in self.run("migrate")
+
+    @contextmanager
+    def working(self):
+        argv = [sys.executable, "manage.py", "runworker"]
+        with subprocess.Popen(argv, cwd=self.checkout, env=self.environment) as worker:
+            try:
+                yield
+            finally:
+                worker.terminate()
+
+
+@pytest.fixture
+def instance(check_out, empty_database, source):
+    with tempfile.TemporaryDirectory() as home:
+        Path(home).chmod(0o755)
+        environment = process_environment(**SHORT, DATABASE_URL=empty_database(), PGBR_HOME=home)
+        made = Instance(check_out(RELEASE), environment)
+        made.run("migrate")
+        made.run("user", "login-link")
+        made.run("database", "add", "shop", "--url", source.superuser_url("shop"))
+        yield made
+
+
+def plans(source, table):
+    return dict(run(source, f"SELECT plan, count(*) FROM {table} GROUP BY 1"))
+
+
+@pytest.mark.exhaustive
+def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, source):
+    tables = ("repaired", "single", "several", "dumped", "timed", "users", "nightly")
+    run(source, *map(ACCOUNTS.format, tables), POSTS, "INSERT INTO posts VALUES ('first', 1)")
+    with instance.working():
+        instance.protect()
+        instance.run("backup", "shop")
+        ((start,),) = run(source, "SELECT clock_timestamp()::text")
+        run(
+            source,
+            *(f"UPDATE {table} SET plan = 'free'" for table in ("repaired", "single", "several", "timed")),
+            "UPDATE several SET plan = 'trial'",
+            "DELETE FROM dumped WHERE id > 90",
+            "DELETE FROM posts",
+            "DELETE FROM users",
+            "ALTER SEQUENCE users_id_seq RESTART",
+            "INSERT INTO users (name) VALUES ('stranger')",
+            "TRUNCATE nightly",
+        )
+        history, mistake = instance.history("repaired")
+        run(source, "UPDATE repaired SET plan = 'gold' WHERE id = 7")
+        repair = instance.result("repair", "shop", *mistake, "--skip-conflicts", "--yes")["id"]
+        previews = {
+            table: instance.preview(*instance.history(table)[1]) for table in ("single", "several", "posts")
+        }
+        previews["dumped"] = instance.preview("--from=latest", "--table=dumped")
+        previews["timed"] = instance.preview(f"--at={start}", "--until=now", "--table=timed", "--column=plan")
+        point = instance.result("pitr", "points", "shop")["id"]
+        rule = instance.result("pitr", "routine", "shop", f"--mark={point}")
+
+    instance.upgrade()
+
+    (stored,) = history["history"]["entries"]
+    (opened,) = instance.result("job", "wait", history["id"])["history"]["entries"]
+    assert [change["old"] for change in opened["changes"]] == [{"plan": "pro"}] * len(stored["changes"])
+    assert opened["counts"] == {"updated": 100}
+    assert instance.result("pitr", "routine", "shop").items() >= rule.items()
+    (skipped,) = csv.DictReader(instance.run("job", "skipped-rows", repair, "--output=-").splitlines())
+    assert (skipped["id"], skipped["plan"]) == ("7", "pro")
+    for preview in previews.values():
+        assert "Sample rows" in instance.run("job", "wait", preview)
+    instance.run("undo", repair, "--yes")
+    assert plans(source, "repaired") == {"free": 99, "gold": 1}
+    instance.run("undo", repair, "--redo", "--yes")
+    assert plans(source, "repaired") == {"pro": 99, "gold": 1}
+
+    run(
+        source, "DELETE FROM dumped WHERE id = 1"
+    )  # The preview did not show this row, so it must stay deleted.
+    with instance.working():
+        for table, rows in (("single", 100), ("dumped", 99), ("timed", 100)):
+            instance.run("repair", "shop", "--apply", previews[table], "--yes")
+            assert plans(source, table) == {"pro": rows}
+        refused = instance.attempt("repair", "shop", "--apply", previews["several"], "--yes")
+        assert "Start a new preview" in refused.stdout + refused.stderr
+        assert plans(source, "several") == {"trial": 100}
+        instance.run("repair", "shop", "--apply", instance.preview(*instance.history("several")[1]), "--yes")
+        assert plans(source, "several") == {"pro": 100}
+        instance.run("repair", "shop", "--apply", previews["posts"], "--skip-conflicts", "--yes")
+        assert run(source, "SELECT title FROM posts") == []
+
+
+def test_an_earlier_preview_that_would_give_a_post_to_a_stranger_is_refused(instance, source):
+    run(source, ACCOUNTS.format("users"), POSTS)
+    with instance.working():
+        first = instance.result("backup", "shop")["id"]
+        run(source, "INSERT INTO users (name) VALUES ('ann'); INSERT INTO posts VALUES ('by ann', 101)")
+        options = ("--from", instance.result("backup", "shop")["id"], "--table", "users", "posts")
+        instance.run("restore", first, "--into=shop", "--mode=replace", "--yes")
+        run(source, "INSERT INTO users (name) VALUES ('stranger')")
+        preview = instance.preview(*options)
+
+    instance.upgrade()
+
+    with instance.working():
+        refused = instance.attempt("repair", "shop", "--apply", preview, "--yes")
+        assert run(source, "SELECT title FROM posts") == []
+        assert "Start a new preview" in refused.stdout + refused.stderr
+        skipped = instance.run("job", "skipped-rows", instance.preview(*options), "--output=-")
+    assert sorted(row["name"] + row["title"] for row in csv.DictReader(skipped.splitlines())) == [
+        "ann",
+        "by ann",
+    ]
