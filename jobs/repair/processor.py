@@ -25,12 +25,12 @@ from jobs.repair.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.key_evidence import KeyEvidence
 from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
-from jobs.repair.rows.changes import Changes, Identifiers
+from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
-from jobs.repair.source import OldState, Period, Transactions
+from jobs.repair.source import Period, Transactions
 from jobs.repair.source_reader import Origin, SourceReader, recover_states
 from jobs.repair.stored_selection import StoredSelector
 from jobs.restore.apply import note_target_unchanged
@@ -210,27 +210,28 @@ class _Run:
             self.changes = replace(self._transaction_changes(UNSEARCHED_WAL), nearby=changes.nearby)
             self.is_stored = None
             changes = self._read_source(lock, evidence.history)
-        if self.has_previewed_rows and self._lacks_identifiers(changes):
+        if changes.lacks_key_evidence:
             changes = self._check_older_preview(changes, lock, evidence)
         elif evidence.complete(changes):
             self.is_stored = None
         return changes
 
-    def _lacks_identifiers(self, changes: Changes) -> bool:
-        """Up to 1.3.0, the rows of a backup or a time were stored without saying which database had them."""
-        return isinstance(self.order.source, OldState) and changes.source == Identifiers()
-
     def _check_older_preview(self, changes: Changes, lock: TargetLock, evidence: KeyEvidence) -> Changes:
-        """Read the source again to learn whether the target was replaced, and refuse if keys were reissued.
+        """Read the source again for the evidence that the preview lacks, and refuse if keys were reissued.
 
-        The preview has then taken strangers for the old rows, and lacks those rows.
+        The preview has then taken strangers for the old rows, so the user has not seen the conflicts.
         """
         try:
-            current = self._compare(lock, evidence.history).changes
+            if isinstance(self.order.source, Transactions):
+                current = self._transaction_changes("" if evidence.has_all_wal else UNSEARCHED_WAL)
+            else:
+                current = self._compare(lock, evidence.history).changes
         except (JobFailed, ServiceError) as error:
             reason = f"their source cannot be read again: {str(error).rstrip('.')}"
             raise JobFailed(UNCHECKED_KEYS.format(self.order.preview_id, reason)) from error
-        changes = replace(changes, source=current.source)
+        known = {position.key for position in changes.sequences}
+        added = [position for position in current.sequences if position.key not in known]
+        changes = replace(changes, source=current.source, sequences=[*changes.sequences, *added])
         if current.reissued or evidence.complete(changes):
             raise JobFailed(UNCHECKED_KEYS.format(self.order.preview_id, "some may belong to other rows now"))
         return changes
@@ -287,7 +288,7 @@ class _Run:
             if holder.id == self.order.preview_id:
                 raise JobFailed(OLDER_PREVIEW.format(holder.id))
             changes = None
-        if changes and self._lacks_identifiers(changes) and self.order.preview_id is None:
+        if changes and changes.lacks_key_evidence and self.order.preview_id is None:
             changes = None
         if changes is None:
             shutil.rmtree(folder, ignore_errors=True)

@@ -86,7 +86,6 @@ def plans(source, table):
     return dict(run(source, f"SELECT plan, count(*) FROM {table} GROUP BY 1"))
 
 
-@pytest.mark.exhaustive
 def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, source):
     tables = ("repaired", "single", "several", "dumped", "timed", "users", "nightly")
     run(source, *map(ACCOUNTS.format, tables), POSTS, "INSERT INTO posts VALUES ('first', 1)")
@@ -144,8 +143,9 @@ def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, 
         assert plans(source, "several") == {"trial": 100}
         instance.run("repair", "shop", "--apply", instance.preview(*instance.history("several")[1]), "--yes")
         assert plans(source, "several") == {"pro": 100}
-        instance.run("repair", "shop", "--apply", previews["posts"], "--skip-conflicts", "--yes")
+        refused = instance.attempt("repair", "shop", "--apply", previews["posts"], "--yes")
         assert run(source, "SELECT title FROM posts") == []
+        assert "other rows now. Start a new preview" in refused.stdout + refused.stderr
 
 
 def test_an_earlier_preview_that_would_give_a_post_to_a_stranger_is_refused(instance, source):

@@ -163,6 +163,7 @@ class Changes:
     source: Identifiers = field(default_factory=Identifiers)
     estimated: list[SequencePosition] = field(default_factory=list)
     nearby: Nearby = field(default_factory=Nearby)
+    lacks_key_evidence: bool = False  # Up to 1.3.0, previews had no `source`, nor the parents' sequences.
 
     @property
     def is_set(self) -> bool:
@@ -194,6 +195,7 @@ class Changes:
             source=Identifiers(**values.get("source", {})),
             estimated=_positions(values.get("estimated", [])),
             nearby=Nearby.from_dict(values.get("nearby", {})),
+            lacks_key_evidence=values.get("lacks_key_evidence", "source" not in values),
         )
 
 
