@@ -1,19 +1,27 @@
 """The figures that docs/benchmarks.md shows for each benchmark, with their methods.
 
 Each function takes one result, as saved by `bench.report.conclude`, and returns Markdown paragraphs.
-Performance targets and diagnostic columns stay in the JSON.
+Performance targets, diagnostic columns and the benchmarks of pgbr's internals stay in the JSON.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from statistics import median
 from typing import Any
 
 from bench.report import format_range, markdown
 
 Result = Mapping[str, Any]
 Row = dict[str, Any]
+REPAIR_COSTS = {
+    "time (s)": "{:.1f} s",
+    "writers' wait (round trips)": "Writers waited {:.0f} round trips",
+    "writers' wait for the Undo (round trips)": "{:.0f} for the Undo",
+    "writers' wait / bare UPDATE": "Writers waited {:.1f} times as long as the `UPDATE` took",
+    "growth of the worker (MB)": "the worker grew by {:.0f} MB",
+    "scratch space (MB)": "{:.0f} MB of scratch space",
+    "growth of the server's disk (MB)": "{:.0f} MB on the server's disk",
+}
 
 
 def _rows(result: Result, title: str) -> list[Row]:
@@ -41,7 +49,7 @@ def _seconds(seconds: float) -> str:
 
 def _comparison(result: Result) -> str:
     """Return a table with a row for each method, and its time and ratio at each size."""
-    rows = _rows(result, "Comparisons")
+    rows = [row for row in _rows(result, "Comparisons") if not row["way"].endswith("source CPU")]
     sizes = list(dict.fromkeys(row["size"] for row in rows))
     cells: dict[str, dict[str, list[str]]] = {}
     times = {(row["size"], row["way"]): row["seconds"] for row in rows}
@@ -55,24 +63,66 @@ def _comparison(result: Result) -> str:
     )
 
 
-def _growth(result: Result, what: str) -> list[str]:
-    """Return the growth table with its introduction, or nothing if only one size was measured."""
-    if not any(section["title"] == "Growth" for section in result["sections"]):
-        return []
-    rows = [
-        [row["way"], f"{row['growth']:.1f}x", f"{row['baseline growth']:.1f}x", f"{row['ratio']:.2f}"]
-        for row in _rows(result, "Growth")
-    ]
-    return [
-        f"With more {what}, the times grew by these factors:",
-        markdown(["Method", "Growth", "Baseline's growth", "Ratio"], rows),
-    ]
-
-
 def _rounds(result: Result) -> str:
     facts = result["facts"]
     times = "once" if facts["rounds"] == 1 else f"{facts['rounds']} times"
     return f"Each method ran {times} on PostgreSQL {facts['server']}."
+
+
+def sizes(result: Result) -> list[str]:
+    runs: dict[str, list[Row]] = {}
+    for row in _rows(result, "Jobs"):
+        runs.setdefault(row["job"], []).append(row)
+    times = []
+    resources = []
+    for job, (small_bare, small, *_, bare, ours) in runs.items():
+        ratio = f"{ours['seconds'] / bare['seconds']:.2f}"
+        small_ratio = f"{small['seconds'] / small_bare['seconds']:.2f}"
+        seconds = [round(bare["seconds"]), round(ours["seconds"])]
+        times.append([job.capitalize(), bare["way"], *seconds, ratio, small_ratio])
+        megabytes = [
+            ours["memory"],
+            small["memory"],
+            ours["tools"],
+            bare["tools"],
+            ours["scratch"],
+            ours["stored"],
+        ]
+        resources.append([job.capitalize(), *megabytes])
+    at_small = f"at {small['size'] / 1000:.1f} GB"
+    heads = [
+        "Job",
+        "pgbr's memory",
+        f"The same {at_small}",
+        "Its tools",
+        "Baseline's tools",
+        "Scratch space",
+        "Stored",
+    ]
+    return [
+        f"The database has {ours['size'] / 1000:.1f} GB of text, numbers, UUIDs, JSON and binary data, in "
+        f"four tables with three indexes each. {_rounds(result)} A single run does not show how much of a "
+        "difference is noise. The recovery is `pitr recover-server` to just after the base backup.",
+        markdown(["Job", "Baseline", "Baseline (s)", "pgbr (s)", "Ratio", f"Ratio {at_small}"], times),
+        "These are the peaks in MB. pgbr's memory is that of a new worker, and for the recovery also of the "
+        "command. Tools are programs such as `pg_dump`. PostgreSQL servers are not counted.",
+        markdown(heads, resources),
+    ]
+
+
+def distance(result: Result) -> list[str]:
+    facts = result["facts"]
+    rows = []
+    for row in _rows(result, "Jobs"):
+        ratio = _ratio(row["seconds"], row["baseline seconds"], row)
+        rows.append([row["job"].capitalize(), row["seconds"], ratio, row["trips"], row["baseline trips"]])
+    return [
+        f"A proxy added {facts['delay']} ms to each round trip to a database with {facts['tables']} tables "
+        f"of {facts['rows']} rows. {_rounds(result)} The baselines are those above. Round trips are summed "
+        "over all connections, including parallel ones. A worker's first backup takes longest, because it "
+        "also dumps the roles.",
+        markdown(["Job", "pgbr (s)", "Ratio", "Round trips", "Baseline's round trips"], rows),
+    ]
 
 
 def speed(result: Result) -> list[str]:
@@ -81,14 +131,6 @@ def speed(result: Result) -> list[str]:
         f"{result['facts']['tables']}. {_rounds(result)} pgbr's time includes the roles, row counts, "
         "checksums, manifest and pre-flight checks. Tuned sessions have `maintenance_work_mem=512MB` and "
         "`synchronous_commit=off`.",
-        _comparison(result),
-        *_growth(result, "rows"),
-    ]
-
-
-def documents(result: Result) -> list[str]:
-    return [
-        f"Each of four tables has three indexes, and most of its data is `jsonb`. {_rounds(result)}",
         _comparison(result),
     ]
 
@@ -105,7 +147,6 @@ def tables(result: Result) -> list[str]:
     return [
         f"Each table has a primary key and {result['facts']['rows']} rows. {_rounds(result)}",
         _comparison(result),
-        *_growth(result, "tables"),
     ]
 
 
@@ -152,16 +193,9 @@ def storages(result: Result) -> list[str]:
 
 def pitr(result: Result) -> list[str]:
     facts = result["facts"]
-    ours, bare = _rows(result, "Base backups")
-    (ratio,), (busy,), (quiet,) = (_rows(result, title) for title in ("Ratios", "Streaming", "Idle server"))
-    rows = [
-        [bare["way"], f"{bare['seconds']:.2f} s", "baseline"],
-        [ours["way"], f"{ours['seconds']:.2f} s", _ratio(ours["seconds"], bare["seconds"], ratio)],
-    ]
+    (busy,) = _rows(result, "Streaming")
+    (quiet,) = _rows(result, "Idle server")
     return [
-        f"Base backups of a server with {facts['size']} went to a directory, with the same zstd settings. "
-        f"{_rounds(result)}",
-        markdown(["Method", "Time", "Ratio"], rows),
         f"For {facts['seconds']} seconds, pgbench with {facts['clients']} clients ran {busy['tps']:,} "
         "transactions per second "
         f"and wrote {busy['wal rate']} MB of WAL per second. That is {busy['ratio']:.2f} "
@@ -178,24 +212,22 @@ def large(result: Result) -> list[str]:
     facts, lines, requests = result["facts"], _rows(result, "Sizes"), _rows(result, "Requests")
     rows = [
         [
-            f"{row['server']:,} MB",
             row["way"],
             f"{row['seconds']:.1f} s",
             f"{row['space']:,.1f} MB",
             f"{row['memory']:.0f} MB" if row["memory"] else "",
         ]
         for row in lines
+        if row["server"] == lines[-1]["server"]
     ]
     return [
-        f"The source ran PostgreSQL {facts['server']}, and the storage was a directory. Before the "
-        f"incrementals, {facts['changed']}% of each table's rows were updated at random. Each backup ran "
-        f"once. A table of 10 MB was recovered {facts['rounds']} times. Space is a backup's stored size, or "
-        "a recovery's peak scratch space. Memory is the worker's peak, without its temporary server and "
-        "client tools.",
-        markdown(["Server", "Method", "Time", "Space", "Memory"], rows),
-        "These ratios are those of the largest server. Growth compares it with the smallest.",
-        markdown(["Ratio", "Result"], [[aim["what"], aim["reached"]] for aim in result["aims"]]),
-        f"With an S3 bucket as the storage, the server of {requests[0]['server']:,} MB caused these requests "
+        f"The source had {lines[-1]['server']:,} MB and ran PostgreSQL {facts['server']}. The storage was a "
+        f"directory. Before the incrementals, {facts['changed']}% of each table's rows were updated at "
+        f"random. Each backup ran once. A table of 10 MB was recovered {facts['rounds']} times. Space is a "
+        "backup's stored size, or a recovery's peak scratch space. Memory is the worker's peak, without "
+        "its temporary server and client tools.",
+        markdown(["Method", "Time", "Space", "Memory"], rows),
+        f"With an S3 bucket as the storage, a server of {requests[0]['server']:,} MB caused these requests "
         "for base backups. The downloads include WAL.",
         markdown(
             ["Operation", "Writes", "Reads", "Downloaded"],
@@ -227,19 +259,6 @@ def pgbackrest(result: Result) -> list[str]:
     ]
 
 
-def indexing(result: Result) -> list[str]:
-    facts, (aim,) = result["facts"], result["aims"]
-    times = {row["way"]: row["cpu"] + row["tools cpu"] for row in _rows(result, "Streaming")}
-    rows = [[way, f"{seconds:.2f} s"] for way, seconds in times.items()]
-    ratio, spread = times["with counting"] / times["without counting"], aim["reached"].partition(" ")[2]
-    return [
-        f"The receiver stored the {facts['wal']} of WAL of {facts['transactions']:,} pgbench transactions. "
-        f"Counting each transaction's rows, it took {ratio:.2f} times the CPU time {spread}. "
-        f"{_rounds(result)}",
-        markdown(["Method", "CPU time"], rows),
-    ]
-
-
 def repair(result: Result) -> list[str]:
     lines, (ratio,) = _rows(result, "Deleted rows"), _rows(result, "Ratios")
     largest = {row["way"]: row["seconds"] for row in lines}
@@ -260,27 +279,18 @@ def repair(result: Result) -> list[str]:
 
 
 def row_history(result: Result) -> list[str]:
+    lines = _rows(result, "Reading")
     reading = [
-        [f"{row['size']:,} MB", row["way"], f"{row['cpu']:.1f} s", f"{row['ratio']:.2f}", row["memory"] or ""]
-        for row in _rows(result, "Reading")
-    ]
-    reverts = [
-        [
-            f"{row['size']:,} MB",
-            f"{row['seconds']:.0f} s",
-            f"{row['scratch']:,} MB",
-            f"{row['preview']:.0f} s",
-        ]
-        for row in _rows(result, "Reverting")
+        [row["way"], f"{row['cpu']:.1f} s", f"{row['ratio']:.2f}", row["memory"] or ""]
+        for row in lines
+        if row["size"] == lines[-1]["size"]
     ]
     return [
-        f"pgbench wrote the WAL at scale {result['facts']['scale']}, and a quiet table had one update per "
-        "10 MB. Each method ran once. `pg_waldump` printed uncompressed files to `/dev/null`. pgbr's time "
-        "includes the command, the worker, the temporary server, and reading from a local storage. Both "
-        "histories had a condition. Memory leaves out the temporary server.",
-        markdown(["WAL", "Method", "CPU time", "Ratio", "Worker's growth (MB)"], reading),
-        "The quiet table's last update was reverted. Only its preview also lists the nearby transactions.",
-        markdown(["WAL", "Revert", "Scratch space", "Preview"], reverts),
+        f"pgbench wrote {lines[-1]['size']:,} MB of WAL at scale {result['facts']['scale']}, and a quiet "
+        "table had one update per 10 MB. Each method ran once. `pg_waldump` printed uncompressed files to "
+        "`/dev/null`. pgbr's time includes the command, the worker, the temporary server, and reading from "
+        "a local storage. Both histories had a condition. Memory leaves out the temporary server.",
+        markdown(["Method", "CPU time", "Ratio", "Worker's growth (MB)"], reading),
     ]
 
 
@@ -309,37 +319,17 @@ def period(result: Result) -> list[str]:
 
 def repair_cost(result: Result) -> list[str]:
     facts = result["facts"]
-    heads = {"case": "Repair", "what": "Measurement", "ours": "pgbr"}
-    if facts["other"]:
-        heads |= {"other": f"pgbr at `{facts['other']}`", "ratio": "Ratio"}
-    rows = [[row[column] for column in heads] for row in _rows(result, "Costs")]
+    cases: dict[str, list[str]] = {}
+    for row in _rows(result, "Costs"):
+        if row["what"] in REPAIR_COSTS:
+            cases.setdefault(row["case"], []).append(REPAIR_COSTS[row["what"]].format(row["ours"]))
+    rows = [[case, seconds, "; ".join(others)] for case, (seconds, *others) in cases.items()]
     return [
         f"Each repair ran once, in a new worker, on PostgreSQL {facts['server']}. Checksums verified the "
         "rows. Single rows belong to a table like pgbench's accounts, which fills the database. The stated "
         "WAL lies between the base backup and the checkpoint before the mistake. Round trips are the longest "
         "wait of a writer, divided by the delay that a proxy adds.",
-        markdown(list(heads.values()), rows),
-    ]
-
-
-def access(result: Result) -> list[str]:
-    facts = result["facts"]
-    times = [f"{_seconds(row['seconds'])} {row['case']}" for row in _rows(result, "Median times")]
-    return [
-        f"For {facts['tables']:,} tables and {facts['roles']} logins, the check took {', '.join(times)}. "
-        f"`pg_dump --schema-only` took {_seconds(facts['dump_seconds'])}. Each table has grants to five "
-        f"logins, in {facts['acls']} combinations. These are medians of {facts['rounds']} rounds."
-    ]
-
-
-def startup(result: Result) -> list[str]:
-    rows = _rows(result, "CPU seconds")
-    ours, bare = (median(row[key] for row in rows) for key in ("pgbr", "django"))
-    spread = format_range(min(row["ratio"] for row in rows), max(row["ratio"] for row in rows))
-    return [
-        f"`pgbr list_backups` took {_seconds(ours)} of CPU time. A process that only sets up Django's auth "
-        f"app and connects took {_seconds(bare)}. Over {len(rows)} rounds, the ratio was {ours / bare:.2f} "
-        f"({spread})."
+        markdown(["Repair", "Time", "Other costs"], rows),
     ]
 
 
@@ -398,99 +388,24 @@ def scale(result: Result) -> list[str]:
     ]
 
 
-def schedules(result: Result) -> list[str]:
-    slowest = max(row["seconds"] for row in _rows(result, "schedules"))
-    return [
-        f"When {result['facts']['schedules']:,} schedules were due simultaneously, enqueueing all their "
-        f"backups took at most {slowest} s."
-    ]
-
-
-def live(result: Result) -> list[str]:
-    row = max(_rows(result, "open pages"), key=lambda row: row["clients"])
-    before, during, _ = row["MB"].split(", ")
-    return [
-        f"With {row['clients']} pages open, 95% of events arrived within {row['p95']} ms of their commit, "
-        f"and {row['lost']} were lost. The web server process grew from {before} MB to {during} MB."
-    ]
-
-
-def api(result: Result) -> list[str]:
-    rows, facts = _rows(result, "waiting clients"), result["facts"]
-    idle, waiting, answered = (median(row[key] for row in rows) for key in ("idle", "waiting", "answered"))
-    spread = format_range(min(row["ratio"] for row in rows), max(row["ratio"] for row in rows))
-    return [
-        f"While {facts['clients']} API clients waited for a job, the Overview of {facts['databases']} "
-        f"databases took {waiting:.0f} ms instead of {idle:.0f} ms, a ratio of "
-        f"{waiting / idle:.2f} ({spread}). "
-        f"All clients had their answer {answered:.0f} ms after the job ended. These are the medians of "
-        f"{len(rows)} rounds."
-    ]
-
-
-def history(result: Result) -> list[str]:
-    facts = result["facts"]
-    rows = [
-        [
-            row["what"],
-            f"{row['without']:.0f} ms",
-            f"{row['with expired']:.0f} ms",
-            _ratio(row["with expired"], row["without"], row),
-        ]
-        for row in _rows(result, "Expired runs")
-    ]
-    return [
-        f"Two installations had {facts['databases']} databases and {facts['backups']:,} stored backups, and "
-        f"one also had {facts['expired']:,} [expired runs](schedules.md#history). They took turns for "
-        f"{facts['rounds']} rounds. The retention task pruned {facts['pruned']} schedules.",
-        markdown(["Task", "Without", "With expired runs", "Ratio"], rows),
-        f"After a vacuum, an expired run took {facts['heap_bytes'] + facts['index_bytes']} bytes: "
-        f"{facts['heap_bytes']} in the table and {facts['index_bytes']} in its indexes.",
-    ]
-
-
-def archives(result: Result) -> list[str]:
-    costs = _rows(result, "Tables of contents")
-    rows = [
-        [large["objects"].capitalize(), f"{large['entries']:,}"]
-        + [
-            f"{large[cost]:.1f} {unit} ({large[cost] / small[cost]:.1f}x)"
-            for cost, unit in (("seconds", "s"), ("megabytes", "MB"))
-        ]
-        for small, large in zip(costs[::2], costs[1::2], strict=True)
-    ]
-    return [
-        "pgbr read a synthetic table of contents and prepared a selective restore from it. The factors "
-        "compare it with a tenth of the entries.",
-        markdown(["Objects", "Entries", "CPU time", "Memory"], rows),
-    ]
-
-
-# The heading and renderer of each benchmark in `bench.suite.SUITE`, in the order of the page.
+# The heading and renderer of each benchmark that the page shows, in its order.
 SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
+    "sizes": ("The main jobs at 15 GB", sizes),
+    "distance": ("A distant database", distance),
     "speed": ("Backups, restores and migrations", speed),
-    "documents": ("Migrating documents", documents),
     "copydb": ("Migrations compared with pgcopydb", copydb),
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
-    "access": ("The access check", access),
-    "pitr": ("Point-in-time recovery", pitr),
+    "pitr": ("Streaming WAL", pitr),
     "large": ("Large servers", large),
     "pgbackrest": ("Base backups compared with pgBackRest", pgbackrest),
-    "indexing": ("Finding transactions", indexing),
     "row_history": ("Row history", row_history),
     "repair": ("Reverting a transaction", repair),
     "period": ("Reverting a period", period),
     "repair_cost": ("The cost of a repair", repair_cost),
     "storages": ("Azure and SFTP", storages),
-    "startup": ("Starting a command", startup),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),
     "queue": ("Queue throughput", queue),
     "scale": ("Large installations", scale),
-    "history": ("Expired runs", history),
-    "archive": ("Large archives", archives),
-    "tick": ("Scheduler", schedules),
-    "live": ("Live updates", live),
-    "api": ("Waiting API clients", api),
 }

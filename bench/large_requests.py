@@ -74,6 +74,7 @@ def count_requests(source: TestServer) -> list[Requests]:
         table = ("--into", "source", "--table", "small", "--yes", "--wait")
         count("table recovery from the incremental", lambda: ours.run("enqueue_recovery", *at, *table))
         count(
-            "recover_server from the incremental", lambda: ours.run("recover_server", *at, "--to", str(data))
+            "pitr recover-server from the incremental",
+            lambda: ours.run("recover_server", *at, "--to", str(data)),
         )
     return found

@@ -34,7 +34,7 @@ from tests.debian import debian_server
 from tests.waiting import until
 
 BACKUP, THEIR_BACKUP = "full backup", "pgbackrest backup"
-RECOVERY, THEIR_RECOVERY = "recover_server", "pgbackrest restore and replay"
+RECOVERY, THEIR_RECOVERY = "pitr recover-server", "pgbackrest restore and replay"
 TIME_AIM = 1.0
 CHECKSUM = large_source.checksum_sql("orders")
 CONFIG = """

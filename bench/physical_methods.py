@@ -14,9 +14,8 @@ import psycopg
 from bench.backup_methods import Run
 from bench.installation import Installation
 from bench.pitr import wait_until_stored
-from jobs.models import BackupJob
 from jobs.models.pitr import PitrServer
-from jobs.pitr.base_backup.enqueue import enqueue_base_backup
+from jobs.pitr.base_backup.enqueue import enqueue_base_backup, unfinished_base_backup
 from jobs.pitr.setup.options import PitrSettings
 from pgbr.postgres.servers.cluster import Cluster
 from pgbr.postgres.servers.free_port import free_port
@@ -32,10 +31,9 @@ def base_backup(place: Installation) -> Run:
     """Time a base backup. The first call enables point-in-time recovery, which starts one."""
     server = PitrServer.objects.first()
     if server is None:
-        enable_pitr(place.database, PitrSettings(drill_cron="", allow_unlimited_wal=True), by=place.user)
-        job_id = BackupJob.objects.latest("created_at").id
-    else:
-        job_id = enqueue_base_backup(server, by=place.user)
+        settings = PitrSettings(drill_cron="", allow_unlimited_wal=True)
+        server = enable_pitr(place.database, settings, by=place.user)
+    job_id = unfinished_base_backup(server) or enqueue_base_backup(server, by=place.user)
     _, row = place.completed(job_id)
     assert row.started_at is not None
     assert row.completed_at is not None

@@ -32,6 +32,8 @@ SUITE = (
         full=("--jobs", "5000", "--pings", "1000", "--rounds", "7"),
     ),
     Bench("speed", "bench.speed", "Backup, restore and migration", full=NINE_ROUNDS),
+    Bench("sizes", "bench.sizes", "The main jobs at 15 GB"),
+    Bench("distance", "bench.distance", "A distant database", full=NINE_ROUNDS),
     Bench("documents", "bench.documents", "Migrating documents", full=NINE_ROUNDS),
     Bench("copydb", "bench.copydb", "pgcopydb", full=NINE_ROUNDS),
     Bench("fleet", "bench.fleet", "Many databases", full=NINE_ROUNDS),

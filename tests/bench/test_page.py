@@ -96,13 +96,13 @@ def test_published_benchmark_page_matches_the_stored_results() -> None:
     text = page.PAGE.read_text(encoding="utf-8")
     results = [stored(file.stem) for file in page.RESULTS.glob("*.json")]
     assert text == page.replace_between_markers(text, page.rendered(results))
-    assert {result["bench"] for result in results} <= set(SECTIONS)
-    assert set(SECTIONS) == {bench.name for bench in SUITE}
+    assert {result["bench"] for result in results} >= set(SECTIONS)
+    assert {result["bench"] for result in results} <= {bench.name for bench in SUITE}
 
 
 def test_each_machine_and_date_is_stated_once_with_its_benchmarks() -> None:
     machine = stored("idle")["machine"]
-    runs = [("idle", 1, 3), ("tick", 1, 96), ("live", 1, 3), ("api", 2, 3)]
+    runs = [("idle", 1, 3), ("memory", 1, 96), ("queue", 1, 3), ("scale", 2, 3)]
     results = [
         stored(name) | {"at": f"2026-03-0{day}", "machine": machine | {"cores": cores}}
         for name, day, cores in runs
@@ -110,7 +110,7 @@ def test_each_machine_and_date_is_stated_once_with_its_benchmarks() -> None:
     groups = page.rendered(results).split("Measured on ")[1:]
     assert [group.split()[0] for group in groups] == ["2026-03-01", "2026-03-01", "2026-03-02"]
     assert [group.split()[2] for group in groups] == ["3", "96", "3"]
-    assert [group.split("`")[1::2] for group in groups] == [["idle", "live"], ["tick"], ["api"]]
+    assert [group.split("`")[1::2] for group in groups] == [["idle", "queue"], ["memory"], ["scale"]]
 
 
 def test_benchmark_page_without_markers_is_refused_and_left_unchanged(tmp_path: Path) -> None:
