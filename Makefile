@@ -1,4 +1,4 @@
-# Requires only Python 3.11 or newer and make. Packages are installed in .venv, and PostgreSQL in var.
+# Requires only Linux, Python 3.11 or newer and make. Packages are installed in .venv, and PostgreSQL in var.
 #
 #   make demo         Back up and restore a sample database, and revert a wrong DELETE
 #   make run          Run the web server and one worker at http://127.0.0.1:8000

@@ -23,12 +23,14 @@ CREATE TABLE customers (id serial PRIMARY KEY, email text NOT NULL);
 CREATE TABLE orders (
     id serial PRIMARY KEY,
     customer_id int NOT NULL REFERENCES customers,
+    item text NOT NULL DEFAULT 'Gift card',
     status text NOT NULL DEFAULT 'open',
     total numeric NOT NULL
 );
 INSERT INTO customers (email) SELECT 'customer' || n || '@example.com' FROM generate_series(1, 100) AS n;
 INSERT INTO orders (customer_id, status, total)
 SELECT (n - 1) / 10 + 1, (ARRAY['open', 'paid'])[n % 2 + 1], n % 90 + 9.50 FROM generate_series(1, 1000) AS n;
+UPDATE orders SET item = 'Walnut desk' WHERE id = 64;
 """
 
 

@@ -63,7 +63,7 @@ def test_row_history_is_generated(open_page: OpenPage, site: Site, tmp_path: Pat
         shop.run("UPDATE customers SET city = 'Oxford' WHERE id = 47")
         shop.store()
         mark_caught_up(shop.server)
-        query = read_query("customers", where=["email=ada@example.com"])
+        query = read_query("", search="ada@example.com")
         enqueue_history(HistoryOrder(shop.server, shop.database, query), (), by=shop.user)
         job = complete_queued()
         page = open_page(HISTORY_WIDTH, "light", reduced_motion="reduce", device_scale_factor=1.6)
@@ -72,7 +72,7 @@ def test_row_history_is_generated(open_page: OpenPage, site: Site, tmp_path: Pat
         page.goto(job.kind.url(job.id))
         expect(page.locator("ins")).to_have_text(["Oxford", "free", "pro", "25"])
         page.get_by_label("Updated 1 matching row").nth(1).check()
-        timeline = page.get_by_role("region", name="Changes to public.customers")
+        timeline = page.get_by_role("region", name="Changes")
         timeline.screenshot(path=IMAGES / "history.png", animations="disabled")
 
 

@@ -33,7 +33,7 @@ INSERT INTO order_lines (order_id, price)
 SELECT id, id * line %% 90 + 0.95 FROM added, generate_series(1, 2) AS line
 """
 MISTAKE_SQL = "DELETE FROM orders WHERE state = 'paid'"
-MISSING_ORDER = 45  # one of the paid ones
+CUSTOMER = "customer45@example.org"  # who had a paid order
 EARLIER_ORDERS, LATER_ORDERS = 5000, 100
 IS_STREAMING_SQL = "SELECT 1 FROM pitr_servers WHERE caught_up_at IS NOT NULL"
 
@@ -81,15 +81,15 @@ def _enable_pitr(instance: TemporaryInstance, print_line: PrintLine) -> None:
 
 
 def _find_transaction(instance: TemporaryInstance, print_line: PrintLine) -> str:
-    print_line(f"symptom   a customer reports that order {MISSING_ORDER} is gone")
-    arguments = f"history {SHOP} --table orders --where id={MISSING_ORDER}"
+    print_line(f"symptom   {CUSTOMER} reports that an order is gone")
+    arguments = f"history {SHOP} --search {CUSTOMER}"
     print_line(f"find      $ {command(arguments)}")
     output = instance.run(*arguments.split())
     for line in output.splitlines():
         print_line(f"          {line}".rstrip())
     found = re.search(r"--transaction ([0-9A-F-]+) ", output)
     if found is None:
-        raise DemoFailed("The order's history does not have exactly one transaction. See above.")
+        raise DemoFailed("The search did not find exactly one transaction. See above.")
     return found[1]
 
 
