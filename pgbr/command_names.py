@@ -67,10 +67,9 @@ def suggest(words: Sequence[str]) -> list[str]:
         found = [entry.name for entry in ENTRIES if _stems_of(entry).issuperset(wanted)]
         if 0 < len(found) <= 3:
             return found
-        if found and wanted == stems[:1] and stems[0] not in map(_stem, SUBJECTS):
-            return found[
-                :3
-            ]  # Many nouns have a verb such as "add", and the table lists the usual ones first.
+    # Many nouns have a verb such as "add", and the table lists the usual ones first.
+    if found and set(stems).isdisjoint(map(_stem, SUBJECTS)):
+        return found[:3]
     return _similarly_spelled(words)
 
 

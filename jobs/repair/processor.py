@@ -233,7 +233,9 @@ class _Run:
         added = [position for position in current.sequences if position.key not in known]
         changes = replace(changes, source=current.source, sequences=[*changes.sequences, *added])
         if current.reissued or evidence.complete(changes):
-            raise JobFailed(UNCHECKED_KEYS.format(self.order.preview_id, "some may belong to other rows now"))
+            raise JobFailed(
+                UNCHECKED_KEYS.format(self.order.preview_id, "a sequence may have gone back since")
+            )
         return changes
 
     def _read_source(self, lock: TargetLock, history: KeyHistory) -> Changes:

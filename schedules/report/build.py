@@ -117,10 +117,15 @@ def _add_locks(user: User, databases: Mapping[UUID, Database], rows: Mapping[Sub
 def _add_server_drills(databases: Mapping[UUID, Database], rows: Mapping[Subject, Row]) -> None:
     """Repeat a server's drills for its databases, as the Overview counts them as their restore tests."""
     drilled = {row.name: row for row in rows.values() if row.kind == SERVER and row.drills}
-    servers = list(PitrServer.objects.filter(name__in=drilled).order_by("-enabled", "-created_at"))
+    if not drilled:
+        return
+    servers = list(PitrServer.objects.order_by("-enabled", "-created_at"))
     for pk, database in databases.items():
         server = server_of(database, servers)
-        if server and pk in rows:
+        if server and server.name in drilled and pk in rows:
+            rows[pk].notes.append(
+                f"The drills of its whole server are in the row of the server {server.name}."
+            )
             rows[pk].server_drills = drilled[server.name].drill_summary
 
 

@@ -38,11 +38,14 @@ def read_period(since: str | None, until: str | None, zone: tzinfo = UTC) -> Per
 
 
 def _read(field: str, text: str, zone: tzinfo) -> datetime:
+    is_day = WHOLE_DAY.fullmatch(text.strip())
+    is_end = field == "until"
     try:
-        return parse_bound(text, zone, is_end=field == "until")
+        moment = parse_bound(text, zone, is_end=is_end)
     except ServiceError as error:
-        hint = "" if WHOLE_DAY.fullmatch(text.strip()) else ' A date such as "2025-03-01" also works.'
+        hint = "" if is_day else ' A date such as "2025-03-01" also works.'
         raise InvalidValue(field, f"{error}{hint}") from error
+    return moment + timedelta.resolution if is_day and is_end else moment  # A `Period` excludes its end.
 
 
 def _midnight(day: date, zone: tzinfo) -> datetime:

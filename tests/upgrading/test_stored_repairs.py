@@ -145,7 +145,7 @@ def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, 
         assert plans(source, "several") == {"pro": 100}
         refused = instance.attempt("repair", "shop", "--apply", previews["posts"], "--yes")
         assert run(source, "SELECT title FROM posts") == []
-        assert "other rows now. Start a new preview" in refused.stdout + refused.stderr
+        assert "gone back since. Start a new preview" in refused.stdout + refused.stderr
 
 
 def test_an_earlier_preview_that_would_give_a_post_to_a_stranger_is_refused(instance, source):

@@ -78,7 +78,7 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
 def parse_bound(text: str, zone: tzinfo = UTC, *, is_end: bool) -> datetime:
     """Return the start or the end of a period to read, as `parse_time` does, but also accept a whole day.
 
-    The period includes that day in `zone`, and today ends now. A job that writes must use `parse_time`.
+    A day ends with its last microsecond in `zone`, and today ends now. Jobs that write use `parse_time`.
     """
     text = text.strip()
     if not WHOLE_DAY.fullmatch(text):
@@ -89,7 +89,8 @@ def parse_bound(text: str, zone: tzinfo = UTC, *, is_end: bool) -> datetime:
     if is_end and day == today:
         return now
     if is_end:
-        day += timedelta(days=1)
+        midnight = datetime.combine(day + timedelta(days=1), time(), zone)
+        return midnight.astimezone(UTC) - timedelta.resolution
     return datetime.combine(day, time(), zone).astimezone(UTC)
 
 

@@ -23,11 +23,6 @@ from pgbr.util.text import format_names
 
 MIN_PAIRS = 3  # Ordinary edits often change all of one or two rows.
 MAX_PAIRS_READ = 1000
-MIN_UNCHANGED = 0.9  # the share of rows in which a column must be equal, which allows for ordinary edits
-COLUMNS_AFTER_A_DROPPED_ONE = """
-SELECT attname::text FROM pg_attribute WHERE attrelid = %(table)s
-AND attnum >= (SELECT min(attnum) FROM pg_attribute WHERE attrelid = %(table)s AND attisdropped)
-"""
 
 
 def can_be_reused(live: Description) -> bool:
@@ -105,35 +100,16 @@ def doubts(
             unnest(kept) WITH ORDINALITY AS columns (value, place)
         GROUP BY place HAVING count(*) >= {min_pairs}"""
     identifies = [found for (found,) in session.execute(query.encode())]
-    if identifies and not any(identifies) and not _only_lost_columns(session, live, pairs, values):
+    if identifies and not any(identifies):
         keys = references(session, [live.table])
         children = {key.child.name for key in keys if key.parent.root == live.table.oid}
         yield (
-            f"The keys of {live.name} may have been reused, because the old and the new rows have little "
-            "else in common. If they are different rows, this repair mixes them up: what refers to a new "
+            f"The old and the new rows of {live.name} have little in common besides their keys. That is "
+            "expected if a column was only overwritten, or dropped and added again. But if the rows were "
+            "deleted, their keys may have been reused, and this repair mixes them up: what refers to a new "
             "row then belongs to the old one, or the reverse. Compare some of them, and check "
             f"{format_names(children) or 'what refers to them'}."
         )
-
-
-def _only_lost_columns(session: Session, live: Description, pairs: str, names: Sequence[str]) -> bool:
-    """Return whether a dropped column explains why no column identifies the rows.
-
-    If it was added again, it has one value in all rows. The other columns must have kept their values.
-    """
-    later = {name for (name,) in session.execute(COLUMNS_AFTER_A_DROPPED_ONE, {"table": live.table.oid})}
-    if not later:
-        return False
-    for name in names:
-        query = f"""
-            SELECT count(*), count(*) FILTER (WHERE is_same), count(DISTINCT value) FROM (
-                SELECT {same_text("o", "n", [name])} AS is_same, {as_text("n", [name])} AS value
-                FROM {pairs} LIMIT {MAX_PAIRS_READ}) AS pairs"""
-        ((total, same, distinct),) = session.execute(query.encode())
-        was_added_again = name in later and total >= MIN_PAIRS and distinct <= 1
-        if not was_added_again and same < MIN_UNCHANGED * total:
-            return False
-    return True
 
 
 def _key_types(live: Description) -> list[str]:

@@ -26,7 +26,9 @@ def copied_fractions(session: Session, application_name: str) -> dict[str, float
     if session.info.server_version < FIRST_VERSION:
         return {}
     fractions = {}
-    for table, copied, expected in read_rows(session, COPIED_ROWS, [application_name], lock_seconds=1):
+    # Only the role that logged in sees the progress of its other sessions.
+    rows = read_rows(session, COPIED_ROWS, [application_name], lock_seconds=1, setup="SET LOCAL ROLE NONE")
+    for table, copied, expected in rows:
         if 0 < copied <= expected:
             fractions[decode_name(table)] = copied / expected
     return fractions

@@ -59,7 +59,7 @@ def test_demo_backs_up_restores_and_compares(
 
     assert RestoreJob.objects.get().status == "completed"
 
-    assert re.search(r"deleted id=45\s+customer: 'customer45@example.org'", said.out)
+    assert re.search(r"deleted id=45 in public.orders.*\s+customer: 'customer45@example.org'", said.out)
     assert "public.order_lines: 2,500 rows inserted" in said.out
     assert re.search(r"manage.py repair shop --transaction \S+ --yes", said.out)
     assert compared_rows(said.out) == [

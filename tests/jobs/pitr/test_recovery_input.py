@@ -142,7 +142,7 @@ def test_invalid_or_ambiguous_recovery_times_are_refused(text, message):
 
 def test_a_search_includes_the_whole_day_that_starts_or_ends_it():
     assert format_time(parse_bound(" 2025-10-26", BERLIN, is_end=False)) == "2025-10-25 22:00:00 UTC"
-    assert format_time(parse_bound("2025-10-26", BERLIN, is_end=True)) == "2025-10-26 23:00:00 UTC"
+    assert format_time(parse_bound("2025-10-26", BERLIN, is_end=True)) == "2025-10-26 22:59:59.999999 UTC"
     before = datetime.now(UTC)
     start = parse_bound("Yesterday", is_end=False)
     assert before - timedelta(days=2) < start <= datetime.now(UTC) - timedelta(days=1)

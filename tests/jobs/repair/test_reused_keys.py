@@ -82,12 +82,11 @@ def test_preview_doubts_the_keys_once_sign_ups_have_passed_the_old_count(make_li
         assert "may have been reused" in warned(repair(live, "--table=users", option, "--preview"))
 
 
-def test_a_column_that_was_dropped_and_added_casts_no_doubt_on_the_keys(make_live):
-    live = make_live(f"{SITE}; ALTER TABLE users ADD plan text DEFAULT 'pro'")
+def test_doubt_about_the_keys_says_that_a_replaced_column_explains_it(make_live):
+    live = make_live(SITE)
     live.run("ALTER TABLE users DROP name; ALTER TABLE users ADD name text")
-    assert "reused" not in warned(repair(live, "--table=users", "--column=name", "--preview"))
-    live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) SELECT generate_series(1, 5)")
-    assert "may have been reused" in warned(repair(live, "--table=users", "--column=name", "--preview"))
+    warning = warned(repair(live, "--table=users", "--column=name", "--preview"))
+    assert "expected if a column was only overwritten, or dropped and added again" in warning
 
 
 def test_statements_of_a_preview_keep_new_rows_from_taking_more_keys(make_live):
