@@ -60,7 +60,8 @@ class ExtensionSteps:
         if self.cron is None or (schema := self.cron.create_in) is None:
             return
         optional = flags.skip_superuser_objects or flags.accept_errors
-        if pg_cron.create_extension(lock, name, schema, flags.role, optional=optional):
+        role = "" if self.cron.resets_role else flags.role
+        if pg_cron.create_extension(lock, name, schema, role, optional=optional):
             self._created = {("EXTENSION", PG_CRON.name)}
             self._created |= set() if schema in pg_cron.BUILT_IN_SCHEMAS else {("SCHEMA", schema)}
 

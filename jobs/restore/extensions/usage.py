@@ -14,6 +14,9 @@ from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.scope import restore_scope
 
+# The checks advise putting such statements after RESET ROLE, which people may write on the same line.
+START = r"^(?:RESET ROLE;[ \t]*)?"
+
 
 @dataclass(frozen=True)
 class Extension:
@@ -26,13 +29,13 @@ class Extension:
     @property
     def creation(self) -> re.Pattern[bytes]:
         """The pattern for a statement that creates the extension."""
-        pattern = rf'^CREATE\s+EXTENSION\s+(?:IF\s+NOT\s+EXISTS\s+)?"?{self.name}\b"?[^;]{{0,500}}'
+        pattern = rf'{START}CREATE\s+EXTENSION\s+(?:IF\s+NOT\s+EXISTS\s+)?"?{self.name}\b"?[^;]{{0,500}}'
         return re.compile(pattern.encode(), re.IGNORECASE | re.MULTILINE)
 
     @property
     def loading(self) -> re.Pattern[bytes]:
         """The pattern for a statement that loads rows into the extension's table."""
-        pattern = rf'^(?:COPY|INSERT\s+INTO)\s+"?{self.schema}"?\."?{self.table}\b'
+        pattern = rf'{START}(?:COPY|INSERT\s+INTO)\s+"?{self.schema}"?\."?{self.table}\b'
         return re.compile(pattern.encode(), re.IGNORECASE | re.MULTILINE)
 
 
