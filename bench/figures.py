@@ -86,7 +86,6 @@ def sizes(result: Result) -> list[str]:
             ours["tools"],
             bare["tools"],
             ours["scratch"],
-            ours["stored"],
         ]
         resources.append([job.capitalize(), *megabytes])
     at_small = f"at {small['size'] / 1000:.1f} GB"
@@ -97,7 +96,6 @@ def sizes(result: Result) -> list[str]:
         "Its tools",
         "Baseline's tools",
         "Scratch space",
-        "Stored",
     ]
     return [
         f"The database has {ours['size'] / 1000:.1f} GB of text, numbers, UUIDs, JSON and binary data, in "
@@ -119,8 +117,8 @@ def distance(result: Result) -> list[str]:
     return [
         f"A proxy added {facts['delay']} ms to each round trip to a database with {facts['tables']} tables "
         f"of {facts['rows']} rows. {_rounds(result)} The baselines are those above. Round trips are summed "
-        "over all connections, including parallel ones. A worker's first backup takes longest, because it "
-        "also dumps the roles.",
+        "over all connections, including parallel ones and WAL streaming. A worker's first backup takes "
+        "longest, because it also dumps the roles.",
         markdown(["Job", "pgbr (s)", "Ratio", "Round trips", "Baseline's round trips"], rows),
     ]
 
@@ -171,23 +169,6 @@ def fleet(result: Result) -> list[str]:
         "Connections are pgbr's to the source server, per backup. With a concurrency limit of one, the gap "
         f"is the time from one backup's completion to the next one's start. {_rounds(result)}",
         markdown(heads, rows),
-    ]
-
-
-def storages(result: Result) -> list[str]:
-    times, memory = _by("way", _rows(result, "Backups")), _by("target", _rows(result, "Memory"))
-    rows = []
-    for ratio in _rows(result, "Ratios"):
-        bare, ours = times[ratio["to"]], times[ratio["of"]]
-        growth = f"{memory[ours['way']]['growth']} MB"
-        rows.append([bare["way"], f"{bare['seconds']:.2f} s", "baseline", ""])
-        rows.append(
-            [ours["way"], f"{ours['seconds']:.2f} s", _ratio(ours["seconds"], bare["seconds"], ratio), growth]
-        )
-    return [
-        f"Uncompressed dumps of {ours['stored']:,.0f} MB went to Azurite and OpenSSH on the same cores. "
-        f"Growth is that of a new worker, and includes importing the client library. {_rounds(result)}",
-        markdown(["Method", "Time", "Ratio", "Worker growth"], rows),
     ]
 
 
@@ -265,12 +246,13 @@ def repair(result: Result) -> list[str]:
     rows = [
         [f"{row['rows']:,}", row["way"], f"{row['seconds']:.1f} s", f"{row['blocked']:.2f} s", row["peak"]]
         for row in lines
+        if row["rows"] == lines[-1]["rows"]
     ]
     return [
         "A `DELETE` emptied a table with a primary key, a second index and a foreign key. pgbr reverted it, "
         "and recovered the table to just before it from the same base backup. Meanwhile, a writer inserted "
         "rows one by one and timed its longest wait. Memory is the peak of a new worker that also streams "
-        f"the WAL, without the temporary server. At the largest size, each method ran "
+        f"the WAL, without the temporary server. Each method ran "
         f"{result['facts']['rounds']} times on PostgreSQL {result['facts']['server']}.",
         markdown(["Deleted rows", "Method", "Time", "Writer blocked", "Worker memory (MB)"], rows),
         f"For {lines[-1]['rows']:,} rows, the ratio of the revert's time to the recovery's was "
@@ -357,22 +339,6 @@ def memory(result: Result) -> list[str]:
     ]
 
 
-def queue(result: Result) -> list[str]:
-    facts, starts = result["facts"], _by("system", _rows(result, "Start latency, disk"))
-    rows = [
-        [row["system"], row["jobs a second"], starts[row["system"]]["p99"]]
-        for row in _rows(result, "Jobs per second, disk")
-        if row["processes"] == 1 and row["system"] != "minimal loop"
-    ]
-    return [
-        f"One worker process ran {facts['jobs']} empty jobs {facts['rounds']} times on PostgreSQL "
-        f"{facts['server']}, with fsync on disk. It ran five jobs concurrently (django-tasks-db runs one). "
-        f"Latency is from enqueueing to the start on an idle worker, over {facts['pings']} jobs. pgbr also "
-        "writes a history row, a timeline and events for each job.",
-        markdown(["Queue", "Jobs per second", "p99 latency (ms)"], rows),
-    ]
-
-
 def scale(result: Result) -> list[str]:
     pages = _rows(result, "Pages with")
     overview = max(row["median"] for row in pages if row["page"] == "home")
@@ -403,9 +369,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "repair": ("Reverting a transaction", repair),
     "period": ("Reverting a period", period),
     "repair_cost": ("The cost of a repair", repair_cost),
-    "storages": ("Azure and SFTP", storages),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),
-    "queue": ("Queue throughput", queue),
     "scale": ("Large installations", scale),
 }

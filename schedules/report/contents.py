@@ -52,7 +52,7 @@ class Row:
 
     `partial`, `encrypted` and `offsite` count some of the `completed` runs. `drills` are oldest first.
     The locks are those at the time of the report, not of its period. `server_drills` summarizes the
-    drills of point-in-time recovery that also tested this database.
+    recovery drills of the database's server.
     """
 
     name: str

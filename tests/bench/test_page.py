@@ -102,15 +102,15 @@ def test_published_benchmark_page_matches_the_stored_results() -> None:
 
 def test_each_machine_and_date_is_stated_once_with_its_benchmarks() -> None:
     machine = stored("idle")["machine"]
-    runs = [("idle", 1, 3), ("memory", 1, 96), ("queue", 1, 3), ("scale", 2, 3)]
+    runs = [("idle", 1, 3), ("fleet", 1, 96), ("memory", 1, 3), ("scale", 2, 3)]
     results = [
         stored(name) | {"at": f"2026-03-0{day}", "machine": machine | {"cores": cores}}
         for name, day, cores in runs
     ]
     groups = page.rendered(results).split("Measured on ")[1:]
     assert [group.split()[0] for group in groups] == ["2026-03-01", "2026-03-01", "2026-03-02"]
-    assert [group.split()[2] for group in groups] == ["3", "96", "3"]
-    assert [group.split("`")[1::2] for group in groups] == [["idle", "queue"], ["memory"], ["scale"]]
+    assert [group.split()[2] for group in groups] == ["96", "3", "3"]
+    assert [group.split("`")[1::2] for group in groups] == [["fleet"], ["idle", "memory"], ["scale"]]
 
 
 def test_benchmark_page_without_markers_is_refused_and_left_unchanged(tmp_path: Path) -> None:

@@ -81,7 +81,7 @@ class Command(UserCommand):
             raise SystemExit(1)
         if not options["json"]:
             drill = command("backups drill latest:NAME")
-            self.print_notice(f"Checksums do not show that a backup restores. To test that, run `{drill}`.")
+            self.print_line(f"Checksums do not show that a backup restores. To test that, run `{drill}`.")
 
     def _print_result(self, copy: BackupCopy, result: VerifyResult, *, as_json: bool) -> None:
         if as_json:

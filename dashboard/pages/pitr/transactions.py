@@ -268,10 +268,10 @@ class SearchForm(PointInTimeForm):
             return None
 
     def _time(self, name: str) -> datetime | None:
+        text = self.cleaned_data[name]
+        if not text:
+            return None
         try:
-            text = self.cleaned_data[name]
-            return (
-                parse_bound(text, timezone.get_current_timezone(), is_end=name == "until") if text else None
-            )
+            return parse_bound(text, timezone.get_current_timezone(), is_end=name == "until")
         except ServiceError as error:
             raise ValidationError(str(error)) from error

@@ -297,7 +297,7 @@ def _cautions(facts: SourceFacts, own_slot: str) -> Iterator[Finding]:
         yield Finding(
             "warn",
             f"The role {facts.role} lacks the CREATEDB privilege",
-            "Streaming and repairs work without it, but recovering a whole database on this server does not.",
+            "Streaming and repairs work without it, but a recovery cannot create or replace a database here.",
             f"As a PostgreSQL superuser, run: ALTER ROLE {facts.role} CREATEDB;",
         )
     for name in facts.slots:

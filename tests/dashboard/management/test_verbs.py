@@ -24,7 +24,7 @@ def test_backup_waits_for_its_job_and_logs_and_status_describe_it(manage, shop, 
     (status,) = manage("status", "--json").objects
     assert status["databases"][0]["protected_until"] == backup.started_at.isoformat()
     assert "of changes" in manage("status", shop).out
-    assert "backups drill" in manage("verify", shop).err
+    assert "backups drill" in manage("verify", shop).out
 
 
 @pytest.mark.slow
