@@ -133,14 +133,6 @@ def speed(result: Result) -> list[str]:
     ]
 
 
-def copydb(result: Result) -> list[str]:
-    return [
-        f"pgbr and pgcopydb {result['facts']['pgcopydb']} copied the same four tables with their default "
-        f"options. pgcopydb runs `VACUUM ANALYZE`, and pgbr runs `ANALYZE`. {_rounds(result)}",
-        _comparison(result),
-    ]
-
-
 def tables(result: Result) -> list[str]:
     return [
         f"Each table has a primary key and {result['facts']['rows']} rows. {_rounds(result)}",
@@ -359,7 +351,6 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "sizes": ("The main jobs at 15 GB", sizes),
     "distance": ("A distant database", distance),
     "speed": ("Backups, restores and migrations", speed),
-    "copydb": ("Migrations compared with pgcopydb", copydb),
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
     "pitr": ("Streaming WAL", pitr),
