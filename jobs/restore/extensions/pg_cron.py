@@ -71,7 +71,7 @@ class CronPlan:
     keep_active: bool
     source_name: str
     scheduler_database: str
-    resets_role: bool = False  # The script creates the extension as the connecting role.
+    resets_role: bool = False  # After RESET ROLE in a script, the connecting role creates the extension.
 
 
 def create_extension(lock: TargetLock, name: str, schema: str, role: str, *, optional: bool) -> bool:
