@@ -160,14 +160,14 @@ def test_a_delete_an_update_and_a_dropped_column_are_repaired_without_losing_a_l
             assert run(url, "SELECT count(*) FROM orders WHERE customer <> 1") == [(0,)]
             apply(page)
 
-            page.get_by_role("link", name="shop").and_(page.locator("[href*='/pitr/']")).click()
+            page.get_by_role("link", name=server.address, exact=True).click()
             shot(page, "repair-server")
             follow(page, "updated 1,500 rows in products", "Revert")
             expect(page.locator("#samples .marked").first.locator(".value")).to_have_text([PRICE, "0"])
             shot(page, "repair-update-preview")
             apply(page)
 
-            page.get_by_role("link", name="shop").and_(page.locator("[href*='/pitr/']")).click()
+            page.get_by_role("link", name=server.address, exact=True).click()
             follow(page, "dropped column email of customers", "Bring back")
             expect(page.locator("#samples")).to_contain_text("@example.com")
             shot(page, "repair-column-preview")

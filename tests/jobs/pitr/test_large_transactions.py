@@ -98,7 +98,7 @@ def test_list_transactions_filters_by_time_and_rows_and_refuses_bad_input(server
         ("--limit", "0"),
         ("--min-rows", "-1"),
         ("--min-rows", "9" * 30),
-        ("--since", "yesterday"),
+        ("--since", "recently"),
         ("--since", "now", "--until", "1 day ago"),
         ("--table", "x" * 10_000),
         ("--table", "a\0b"),
