@@ -16,6 +16,7 @@ from pgbr.postgres.restore.scope import restore_scope
 
 # The checks advise putting such statements after RESET ROLE, which people may write on the same line.
 START = r"^(?:RESET ROLE;[ \t]*)?"
+ROLE_CHANGE = re.compile(rb"(?:^|;)[ \t]*(RESET|SET) ROLE\b", re.IGNORECASE | re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -46,6 +47,7 @@ class Usage:
     creates: bool
     loads_rows: bool
     schema: str
+    resets_role: bool = False  # A script creates it while RESET ROLE is in effect.
 
 
 @dataclass(frozen=True)
@@ -95,7 +97,9 @@ class Source:
     def _script_usage(self, extension: Extension, *, listed: bool) -> Usage | None:
         head = self.contents.plain_head
         if creation := extension.creation.search(head):
-            return Usage(True, True, _schema_of(creation[0].decode(errors="replace")))
+            changes = ROLE_CHANGE.findall(head, 0, creation.end())
+            resets_role = bool(changes) and changes[-1].upper() == b"RESET"
+            return Usage(True, True, _schema_of(creation[0].decode(errors="replace")), resets_role)
         if listed:
             return Usage(True, True, self.recorded("extension_schemas", extension))
         return Usage(False, True, "") if extension.loading.search(head) else None

@@ -61,8 +61,7 @@ def plan_pg_cron(
     if via_swap and usage.creates:
         _, fixed_schema = session.execute(DEFAULT_VERSION).fetchone() or ("", "")
         create_in = "" if fixed_schema else usage.schema
-    resets_role = toc is None and b"RESET ROLE" in source.contents.plain_head.upper()
-    return CronPlan(create_in, own, name, scheduler or "", resets_role), found
+    return CronPlan(create_in, own, name, scheduler or "", usage.resets_role), found
 
 
 def check_scheduler(facts: TargetFacts, session: Session) -> Iterator[Finding]:
