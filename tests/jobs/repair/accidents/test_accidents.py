@@ -77,12 +77,13 @@ def tables():
 
 
 @pytest.fixture
-def twin_url(transactional_db):
+def twin_url(transactional_db, worker_id):
     """The twin is on another server, so that its writes are not in the source's WAL."""
     server = servers.get(17)
-    yield server.create_database("accident twin")
+    name = f"accident twin {worker_id}"  # This file's functions run in parallel, and share the server.
+    yield server.create_database(name)
     close_shared_connection()
-    server.drop_database("accident twin")
+    server.drop_database(name)
 
 
 def happen(accident: Accident, writer: Writer, mark: Callable[[str], None]) -> tuple[Period, int]:
