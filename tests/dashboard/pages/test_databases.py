@@ -267,6 +267,15 @@ def test_database_pages_render_with_malformed_json_columns(ada: Belongings, valu
     assert ada.client.get("/admin/jobs/database/").status_code == 200
 
 
+@pytest.mark.parametrize(
+    ("provider", "locale", "shown"), [("icu", "de-DE", "de-DE (icu)"), ("libc", "", "C.UTF-8")]
+)
+def test_database_page_shows_the_locale_that_sorts(ada, provider, locale, shown):
+    facts = {"encoding": "UTF8", "collate": "C.UTF-8", "locale_provider": provider, "locale": locale}
+    Database.objects.filter(pk=ada.database.pk).update(facts=facts)
+    assert f"<dd>UTF8, {shown}</dd>" in ada.client.get(page_of(ada.database, "overview")).text
+
+
 def test_database_page_offers_backup_and_upload_and_lists_its_jobs(ada: Belongings) -> None:
     page = ada.client.get(page_of(ada.database, "backups")).content.decode()
     assert f"/admin/jobs/upload/add/?database={ada.database.pk}" in page
