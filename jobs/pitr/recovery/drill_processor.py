@@ -99,7 +99,7 @@ def _yielding_to_recoveries(job: Job, server: PitrServer, control: JobControl) -
                     yielded.set()
                     control.stop(Stop.SHUTDOWN)
 
-    behind = HandBack("Queued behind a recovery of this server.", YIELD_SECONDS)
+    behind = HandBack("Queued behind a recovery, repair or history of this server.", YIELD_SECONDS)
     if job.payload.get("scheduled"):
         if control.retry_on_outage(recoveries.exists):
             raise behind
