@@ -17,7 +17,7 @@ from jobs.pitr.servers import name_on_server, server_for
 from jobs.pitr.setup.options import format_recovery_settings
 
 MAX_POINTS = 3
-STATEMENT = re.compile(r"\b(?:ALTER|GRANT|SELECT) [^;`]*;")
+STATEMENT = re.compile(r'\b(?:ALTER|GRANT|SELECT) (?:"[^"`]*"|[^;"`])*;')
 
 register = template.Library()
 

@@ -15,6 +15,7 @@ from jobs.access.roles import Role, require_role, visible_to
 from jobs.databases import source
 from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
 from jobs.databases.editing import DatabaseChange
+from jobs.databases.memberships import other_owners
 from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import NotFound
 from jobs.models import Database
@@ -38,17 +39,6 @@ RECOVERY_LACKS = """
 SELECT NOT (rolsuper OR rolreplication), NOT (rolsuper OR rolcreatedb),
     pg_catalog.current_setting('max_slot_wal_keep_size', true) = '-1'
 FROM pg_catalog.pg_roles WHERE rolname = session_user
-"""
-# Owners that lead to a superuser are left out, because joining them would make the role one too.
-OTHER_OWNERS = """
-SELECT r.rolname::text FROM pg_catalog.pg_roles r, pg_catalog.pg_database d
-WHERE d.datname = pg_catalog.current_database() AND r.rolname !~ '^pg_'
-    AND (r.oid = d.datdba
-        OR r.oid IN (SELECT refobjid FROM pg_catalog.pg_shdepend WHERE dbid = d.oid AND deptype = 'o'))
-    AND NOT pg_catalog.pg_has_role(r.oid, 'MEMBER')
-    AND NOT EXISTS (
-        SELECT FROM pg_catalog.pg_roles s WHERE s.rolsuper AND pg_catalog.pg_has_role(r.oid, s.oid, 'MEMBER'))
-ORDER BY 1 LIMIT 20
 """
 
 
@@ -132,10 +122,9 @@ def check_connection(database: Database) -> dict[str, Any]:
 def _recovery_facts(connection: Session) -> dict[str, list[str]]:
     with read_only_transaction(connection):
         row = connection.execute(RECOVERY_LACKS).fetchone() or ()
-        owners = [str(name) for (name,) in connection.execute(OTHER_OWNERS)]
     names = ("REPLICATION", "CREATEDB", "max_slot_wal_keep_size")
     lacks = [name for name, is_lacking in zip(names, row, strict=False) if is_lacking]
-    return {"recovery_lacks": lacks, "other_owners": owners}
+    return {"recovery_lacks": lacks, "other_owners": other_owners(connection)}
 
 
 def _createdb_advice(connection: Session) -> str | None:

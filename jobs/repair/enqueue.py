@@ -18,6 +18,7 @@ from jobs.access.secrets import encrypt
 from jobs.catalog.encryption import require_key
 from jobs.databases.admission_rules import target_need
 from jobs.databases.conninfo import conninfo_for
+from jobs.databases.memberships import grant_advice, other_owners
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
@@ -58,7 +59,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 
 PAYLOAD_COLUMNS = ("database_name", "target_name", "mode", "flags", "source_name")
 
-ADD_AGAIN = "Add the database to pgbr again with the owner's credentials, and name it with `--into`."
+ADD_AGAIN = "Set `--into` to a second entry for this database in pgbr, with the owner's credentials."
 # The owners that have the privileges of all the others.
 SUFFICIENT = """
 SELECT one::text FROM unnest(%(owners)s::name[]) AS one, unnest(%(owners)s::name[]) AS other
@@ -227,6 +228,9 @@ def check_ownership(
     for (owner,) in owners:
         if owner in facts.assumable:
             return [Finding("stop", title, remedy=f"Use `--role {shlex.quote(owner)}`.")]
+    missing = sorted({one.owner for one in tables if not one.owned})
+    if set(missing) <= set(other_owners(session)) and (grant := grant_advice(missing, facts.user)):
+        return [Finding("stop", title, remedy=f"{ADD_AGAIN} Alternatively, keep this entry. {grant}")]
     return [Finding("stop", title, remedy=ADD_AGAIN)]
 
 

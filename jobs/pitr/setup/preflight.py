@@ -12,6 +12,7 @@ from croniter import croniter
 from jobs.catalog.encryption import missing_key_warning
 from jobs.catalog.storages import destination_error
 from jobs.databases.conninfo import conninfo_for
+from jobs.databases.memberships import grant_advice, other_owners
 from jobs.databases.metadata_database import own_identity
 from jobs.databases.registration import interactive_session
 from jobs.errors import Conflict
@@ -31,7 +32,7 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError, PoolerDetected
 from pgbr.postgres.versions import NEWEST_MAJOR, OLDEST_MAJOR
-from pgbr.util.text import format_duration, pluralize
+from pgbr.util.text import format_duration, format_names, pluralize
 
 RELOAD = "SELECT pg_reload_conf();"
 SET_LIMIT = "ALTER SYSTEM SET max_slot_wal_keep_size = '10GB';"
@@ -91,7 +92,7 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
     try:
         conninfo = conninfo_for(database)
         with interactive_session(conninfo) as conn:
-            facts, needs = read_facts(conn), read_needs(conn)
+            facts, needs, owners = read_facts(conn), read_needs(conn), other_owners(conn)
     except PoolerDetected:
         return Inspection([POOLER])
     except (PgToolsError, CannotDecrypt) as error:
@@ -112,6 +113,8 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         found += [wal_limit(facts, settings), *_incrementals(facts, settings), *_cautions(facts, own_slot)]
         found += [*standby.findings(facts), *check_programs(facts.major)]
         found += check_needs(needs, facts.major, settings.recovery_settings, database)
+        if owners and not facts.in_recovery:
+            found.append(_missing_membership(conninfo.user, owners))
         if storage and missing_key_warning(storage):
             found.append(_missing_key(storage.name))
     return Inspection(sorted(found, key=lambda each: ("stop", "warn", "ok").index(each.level)), facts)
@@ -283,6 +286,15 @@ def _managed(facts: SourceFacts) -> Finding:
     )
 
 
+def _missing_membership(role: str, owners: list[str]) -> Finding:
+    return Finding(
+        "warn",
+        f"The role {role} is not a member of {format_names(owners)}",
+        "It can stream the WAL, but cannot repair or recover what other roles own.",
+        grant_advice(owners, role),
+    )
+
+
 def _missing_key(storage: str) -> Finding:
     return Finding(
         "warn",
@@ -297,7 +309,7 @@ def _cautions(facts: SourceFacts, own_slot: str) -> Iterator[Finding]:
         yield Finding(
             "warn",
             f"The role {facts.role} lacks the CREATEDB privilege",
-            "Streaming and repairs work without it, but a recovery cannot create or replace a database here.",
+            "A recovery needs it to create or replace a database here.",
             f"As a PostgreSQL superuser, run: ALTER ROLE {facts.role} CREATEDB;",
         )
     for name in facts.slots:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from jobs.databases.conninfo import conninfo_for, server_facts
+from jobs.databases.memberships import grant_sql
 from jobs.models import Database
 from jobs.pitr.setup.preflight import RELOAD, SET_LIMIT
 from pgbr.crypto.fernet import CannotDecrypt
@@ -30,11 +31,7 @@ def setup_sql(database: Database) -> str:
     if attributes:
         lines += ["-- Stream changes, and create copies.", f"ALTER ROLE {role} {attributes};"]
     if owners:
-        listed = ", ".join(map(quote_identifier, owners))
-        lines += [
-            "-- Restore and repair as the owner. The role can then write.",
-            f"GRANT {listed} TO {role};",
-        ]
+        lines += ["-- Restore and repair as the owner. The role can then write.", grant_sql(owners, name)]
     if "max_slot_wal_keep_size" in lacks:
         lines += ["-- The disk space that WAL may use while pgbr is down.", SET_LIMIT, RELOAD]
     return "\n".join(lines)

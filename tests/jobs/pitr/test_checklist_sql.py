@@ -42,6 +42,8 @@ def test_the_checklists_sql_is_enough_for_recovery_and_a_copy(superuser, is_owne
         enable = reverse("pitr-enable", args=[shop.pk])
         assert "lacks the REPLICATION privilege" in client.get(enable).text
         assert "lacks the CREATEDB privilege" in client.get(enable).text
+        grant = 'GRANT "app" TO "Back""up; role";'
+        assert (grant in html.unescape(client.get(enable).text)) != is_owner
 
         overview = client.get("/admin/").text
         assert enable in overview
@@ -51,7 +53,7 @@ def test_the_checklists_sql_is_enough_for_recovery_and_a_copy(superuser, is_owne
         subprocess.run(psql, input=script, text=True, check=True)
 
         until(lambda: "is unlimited" not in client.get(enable).text, "the server has reloaded")
-        assert "lacks the" not in client.get(enable).text
+        assert not re.search("lacks the|not a member", client.get(enable).text)
         assert client.post(enable, Form(client.get(enable).text).sent("go")).status_code == 302
         with streaming(PitrServer.objects.get()) as streamer:
             run_base_backups(streamer)
