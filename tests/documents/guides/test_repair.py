@@ -46,6 +46,6 @@ def test_repair_guide_reverts_mistakes_and_keeps_later_writes(guide, shop, sourc
         until(backup.exists, "the backup has completed")
         session.execute("UPDATE orders SET status = 'cancelled' WHERE id <= 300")
         write("UPDATE {} SET total = total + 1 WHERE id > 990")
-        page.values["GROUP_ID"] = re.search(r"^(\w+) .*to cancelled", page.step(), re.MULTILINE)[1]
+        page.values["GROUP_ID"] = re.search(r"^(\w+) .*value: cancelled", page.step(), re.MULTILINE)[1]
         page.run()
         assert_equals_twin()

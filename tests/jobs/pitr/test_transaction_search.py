@@ -100,7 +100,7 @@ def test_small_transactions_are_found_by_table_and_time_in_encrypted_wal(
     found = api.post(f"{path}/search", {"table": "orders", "limit": 2, "private_key": key}).json()
     assert (found["items"], pitr_schemas.FoundTransactions(**found).complete) == (said.objects[:2], False)
     assert api.get(path).json()["items"][0] == said.objects[0]
-    assert refusal(api.post(f"{path}/search", {"since": "yesterday"})) == (422, "invalid_value", "since")
+    assert refusal(api.post(f"{path}/search", {"since": "recently"})) == (422, "invalid_value", "since")
     form = {"table": "visits", "min_rows": "1", "private_key": key}
     page = browser(superuser).post(reverse("pitr-transactions", args=[server.pk]), form).content.decode()
     assert "deleted 1 row from orders; inserted 2 rows into Sales.visits" in page
