@@ -92,7 +92,8 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
     try:
         conninfo = conninfo_for(database)
         with interactive_session(conninfo) as conn:
-            facts, needs, owners = read_facts(conn), read_needs(conn), other_owners(conn)
+            facts, needs = read_facts(conn), read_needs(conn)
+            owners = other_owners(conn)
     except PoolerDetected:
         return Inspection([POOLER])
     except (PgToolsError, CannotDecrypt) as error:
