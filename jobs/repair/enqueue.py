@@ -59,7 +59,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 
 PAYLOAD_COLUMNS = ("database_name", "target_name", "mode", "flags", "source_name")
 
-ADD_AGAIN = "Set `--into` to a second entry for this database in pgbr, with the owner's credentials."
+ADD_AGAIN = "Add this database again under another name with the owner's URL, and pass that name to `--into`."
 # The owners that have the privileges of all the others.
 SUFFICIENT = """
 SELECT one::text FROM unnest(%(owners)s::name[]) AS one, unnest(%(owners)s::name[]) AS other
@@ -230,7 +230,7 @@ def check_ownership(
             return [Finding("stop", title, remedy=f"Use `--role {shlex.quote(owner)}`.")]
     missing = sorted({one.owner for one in tables if not one.owned})
     if set(missing) <= set(other_owners(session)) and (grant := grant_advice(missing, facts.user)):
-        return [Finding("stop", title, remedy=f"{ADD_AGAIN} Alternatively, keep this entry. {grant}")]
+        return [Finding("stop", title, remedy=f"{ADD_AGAIN} You can also keep the current role. {grant}")]
     return [Finding("stop", title, remedy=ADD_AGAIN)]
 
 

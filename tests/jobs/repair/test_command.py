@@ -142,7 +142,7 @@ def test_role_that_cannot_write_and_a_dropped_column_are_refused_before_a_replay
         return said.err
 
     for given in (revert, ("--at", at, "--table", "orders")):
-        assert re.search('orders belongs to "boss".*`--into`.* with the owner', refused(*given))
+        assert re.search('orders belongs to "boss".* with the owner.*`--into`', refused(*given))
     assert 'GRANT "boss" TO "app";' in refused(*revert)
     assert re.search("cannot switch.*`--into`", refused(*revert, "--role", "boss"))
     assert not RestoreJob.objects.exists()
