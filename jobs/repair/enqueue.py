@@ -18,7 +18,7 @@ from jobs.access.secrets import encrypt
 from jobs.catalog.encryption import require_key
 from jobs.databases.admission_rules import target_need
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.memberships import grant_advice, other_owners
+from jobs.databases.memberships import grant_advice, inherits_privileges, other_owners
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
@@ -229,8 +229,11 @@ def check_ownership(
         if owner in facts.assumable:
             return [Finding("stop", title, remedy=f"Use `--role {shlex.quote(owner)}`.")]
     missing = sorted({one.owner for one in tables if not one.owned})
-    if set(missing) <= set(other_owners(session)) and (grant := grant_advice(missing, facts.user)):
-        return [Finding("stop", title, remedy=f"{ADD_AGAIN} You can also keep the current role. {grant}")]
+    would_help = bool(owners) or inherits_privileges(session)  # `--role` can name only one owner.
+    grant = grant_advice(missing, facts.user)
+    if grant and would_help and set(missing) <= set(other_owners(session)):
+        keep = "keep the current URL and omit `--role`" if role else "keep the current URL"
+        return [Finding("stop", title, remedy=f"{ADD_AGAIN} You can also {keep}. {grant}")]
     return [Finding("stop", title, remedy=ADD_AGAIN)]
 
 
