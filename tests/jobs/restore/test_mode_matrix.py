@@ -41,15 +41,15 @@ MODES = {
 # Each group has the columns: none, new, empty, replace, existing, clean.
 #                target is missing               target is empty                 target has live rows
 MATRIX = """
-full   all   | BBB- BBB- stop stop stop stop | BBB- stop BBB- BBB- stop BBB- | BBB- stop stop BBB- stop BBBL
+full   all   | BBB- BBB- stop stop stop stop | BBB- stop BBB- BBB- BBB- BBB- | BBB- stop stop BBB- stop BBBL
 full   table | B--- B--- stop stop stop stop | B--- stop B--- B--- B--- B--- | BLLL stop stop B--- BLLL BLLL
 full   audit | --B- --B- stop stop stop stop | --B- stop --B- --B- --B- --B- | stop stop stop --B- fail LLBL
 full   rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop +++L stop
-omits  all   | BB0- BB0- stop stop stop stop | BB0- stop BB0- BB0- stop BB0- | BB0- stop stop BB0- stop BB0L
+omits  all   | BB0- BB0- stop stop stop stop | BB0- stop BB0- BB0- BB0- BB0- | BB0- stop stop BB0- stop BB0L
 omits  table | B--- B--- stop stop stop stop | B--- stop B--- B--- B--- B--- | BLLL stop stop B--- BLLL BLLL
 omits  audit | --0- --0- stop stop stop stop | --0- stop --0- --0- --0- --0- | stop stop stop --0- fail LL0L
 omits  rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop ++LL stop
-schema all   | 000- 000- stop stop stop stop | 000- stop 000- 000- stop 000- | stop stop stop 000- stop 000L
+schema all   | 000- 000- stop stop stop stop | 000- stop 000- 000- 000- 000- | stop stop stop 000- stop 000L
 schema table | 0--- 0--- stop stop stop stop | 0--- stop 0--- 0--- 0--- 0--- | stop stop stop 0--- stop 0LLL
 schema audit | --0- --0- stop stop stop stop | --0- stop --0- --0- --0- --0- | stop stop stop --0- fail LL0L
 schema rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop LLLL stop
@@ -57,7 +57,7 @@ data   all   | stop stop stop stop stop stop | stop stop stop stop stop stop | s
 data   table | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop +LLL +LLL
 data   audit | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop LL+L LL+L
 data   rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop +++L stop
-orders all   | B--- B--- stop stop stop stop | B--- stop B--- B--- stop B--- | stop stop stop B--- stop BLLL
+orders all   | B--- B--- stop stop stop stop | B--- stop B--- B--- B--- B--- | stop stop stop B--- stop BLLL
 orders table | B--- B--- stop stop stop stop | B--- stop B--- B--- B--- B--- | BLLL stop stop B--- BLLL BLLL
 orders audit | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop stop stop
 orders rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop +LLL stop
