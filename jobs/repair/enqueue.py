@@ -232,8 +232,9 @@ def check_ownership(
     would_help = bool(owners) or inherits_privileges(session)  # `--role` can name only one owner.
     grant = grant_advice(missing, facts.user)
     if grant and would_help and set(missing) <= set(other_owners(session)):
-        keep = "keep the current URL and omit `--role`" if role else "keep the current URL"
-        return [Finding("stop", title, remedy=f"{ADD_AGAIN} You can also {keep}. {grant}")]
+        omit = "omit `--role` and " if role else ""
+        remedy = f"{ADD_AGAIN} If the owner cannot log in, {omit}grant a membership instead. {grant}"
+        return [Finding("stop", title, remedy=remedy)]
     return [Finding("stop", title, remedy=ADD_AGAIN)]
 
 
