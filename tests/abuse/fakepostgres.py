@@ -116,7 +116,7 @@ class FakePostgres:
         nobody = query.lstrip().startswith(NO_ROWS)
         if "pg_backend_pid" in query or nobody:
             columns = {"p": (23, b"%d" % pid), "s": (25, b"x"), "m": (25, mark)}
-        elif "version_num" in query:
+        elif " as version_num" in query:
             columns = self._row
         elif query.startswith("select 1"):
             columns = {"a": (23, b"1")}
