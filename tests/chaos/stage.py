@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -45,6 +46,14 @@ TIMINGS = {
     "STORAGE_RETRY_SECONDS": 15,
     "WORKER_CONCURRENCY": 2,
 }
+
+
+def emptied_default_storage() -> Storage:
+    """Return the default storage without the backups of earlier tests, whose rows are gone."""
+    storage = default_storage()
+    for entry in Path(storage.folder).glob("*/"):
+        shutil.rmtree(entry)
+    return storage
 
 
 class Stage:
@@ -203,7 +212,7 @@ class Stage:
             row.save()
         key = age.generate_key()
         set_encryption(rows[0], [age.public_key(key)], [key], by=self.user)
-        return [*rows, default_storage()]
+        return [*rows, emptied_default_storage()]
 
     def _worker(self, number: int) -> Worker:
         name = f"worker-{number}"

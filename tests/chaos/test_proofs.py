@@ -18,6 +18,7 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.db import connection
 
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob, Storage
 from schedules.models import Schedule
 from tests import s3server, servers
@@ -27,6 +28,7 @@ from tests.chaos.invariants import _stale_jobs
 from tests.chaos.live import Page
 from tests.chaos.proofs import jobs, leftovers, stored, targets
 from tests.chaos.servers import Server
+from tests.chaos.stage import emptied_default_storage
 from tests.chaos.watching import Session, Watch, two_writers
 from tests.conftest import Enqueue
 from tests.waiting import until
@@ -171,6 +173,15 @@ def test_chaos_check_reports_corrupt_missing_orphaned_and_partial_backup_files(
     assert any("unfinished file" in one for one in stored._unfinished())
     copy.delete()
     assert "no good copy" in next(stored.damaged(scene))
+
+
+@pytest.mark.django_db
+def test_chaos_run_starts_without_the_backups_of_earlier_tests(settings: Any, tmp_path: Path) -> None:
+    settings.BACKUP_FOLDER = tmp_path
+    (tmp_path / "goods").mkdir()
+    (tmp_path / "goods" / "earlier.dump").write_bytes(b"x")
+    assert list(stored.differences(default_storage())) == ["no row knows goods/earlier.dump"]
+    assert not list(stored.differences(emptied_default_storage()))
 
 
 @pytest.mark.parametrize(
