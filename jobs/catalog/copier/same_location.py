@@ -47,11 +47,14 @@ class Location:
         If this location is permanently unreachable or denies reads, it is assumed to be a different one.
         Raise `StoreError` for a transient failure.
         """
-        probe, content = f"{key}{PROBE_NAME}", secrets.token_bytes(16)
+        # A name that is never used again lets the storage scan delete a leftover file safely.
+        suffix = f".{secrets.token_hex(4)}{PROBE_NAME}"
+        probe = f"{key}{suffix}"
+        content = secrets.token_bytes(16)
         store.put_bytes(probe, content, overwrite=True)
         try:
             mine = store_for(self.storage, retry_seconds=RETRY_SECONDS)
-            return b"".join(mine.read(f"{self.key}{PROBE_NAME}", 0, len(content) + 1)) == content
+            return b"".join(mine.read(f"{self.key}{suffix}", 0, len(content) + 1)) == content
         except (StoreError, CannotDecrypt) as error:
             if getattr(error, "transient", False):
                 raise

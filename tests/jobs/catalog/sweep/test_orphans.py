@@ -8,9 +8,12 @@ from pathlib import Path
 import pytest
 from django.contrib.auth.models import User
 
+from jobs.catalog.copier.same_location import Location
+from jobs.catalog.storages import store_for
 from jobs.catalog.sweep import orphans
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.models import BackupCopy, QueuedJob, Storage
+from pgbr.storage.base import StoreError
 from pgbr.storage.object_names import manifest_key
 from tests import s3server
 from tests.jobs.catalog.sweep.conftest import BackupFile, backup_of, copy_of, keys, put
@@ -30,6 +33,27 @@ def test_storage_scan_deletes_orphaned_files_of_this_installation(nas: Storage) 
     assert [each["key"] for each in swept.deleted.first] == [stray.key]
     assert (swept.known.count, swept.strays.count) == (3, 0)
     assert sorted(keys(nas)) == sorted([known.key, f"{known.key}.globals.sql", f"{known.key}.json"])
+
+
+@pytest.mark.parametrize(("hours", "is_kept"), [(23, True), (25, False)])
+def test_storage_scan_deletes_the_test_file_of_an_interrupted_copy_after_a_day(
+    nas: Storage, monkeypatch: pytest.MonkeyPatch, hours: int, is_kept: bool
+) -> None:
+    def unreachable(key: str) -> None:
+        raise StoreError("The disk is not mounted.", transient=True)
+
+    known, store = put(nas), store_for(nas)
+    copy_of(known)
+    files = set(Path(nas.folder).rglob("*"))
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "delete", unreachable)
+        assert Location(nas, known.key).is_same_by_probe(store, known.key)
+    (left,) = set(Path(nas.folder).rglob("*")) - files
+    written = (datetime.now(UTC) - timedelta(hours=hours)).timestamp()
+    os.utime(left, (written, written))
+    swept = sweep_storage(nas)
+    assert set(Path(nas.folder).rglob("*")) == (files | {left} if is_kept else files)
+    assert (swept.known.count, swept.strays.count, swept.foreign.count) == (3, 0, 0)
 
 
 def test_files_known_to_another_storage_at_the_same_location_are_not_orphans(
