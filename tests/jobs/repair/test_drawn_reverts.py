@@ -120,3 +120,8 @@ def test_random_mistakes_are_reverted_undone_and_redone_as_the_model_predicts(
     assert not outcomes["mismatch"]
     transactions = [seed for seed in seeds if kind_of(seed) == TRANSACTION]
     assert outcomes[f"{TRANSACTION} exact"] >= 0.5 * len(transactions) or not DRAWS
+
+
+def test_model_adjusts_a_number_without_rounding_the_difference():
+    share = tables.COUNTERS["totals", "share"]
+    assert share.adjust("-3e+38", old="3e+38", new="-1.25") == "1.25"

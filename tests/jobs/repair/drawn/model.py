@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
-from decimal import Decimal
+from decimal import MAX_PREC, Decimal, localcontext
 from itertools import zip_longest
 
 Row = dict[str, str | None]
@@ -49,7 +49,8 @@ class Number:
         """Return current + (old - new), or None if that is not a number in the type's range."""
         if None in (current, old, new):
             return None
-        value = _number(current) + (_number(old) - _number(new))
+        with localcontext(prec=MAX_PREC):  # The default of 28 digits would lose the 1.25 in 3e38 + 1.25.
+            value = _number(current) + (_number(old) - _number(new))
         if value.is_nan() or not self.lowest <= value <= self.highest:
             return None
         return self.write(value)
