@@ -7,6 +7,7 @@ delete the backup.
 from __future__ import annotations
 
 import posixpath
+import re
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,9 +19,12 @@ from jobs.catalog.storage_types.registry import type_of
 from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, Storage
 from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.storage.base import PROBE_NAME, Store, StoreError
+from pgbr.storage.base import PROBE_NAME, ObjectInfo, Store, StoreError
 
 RETRY_SECONDS = 5.0
+PROBE_SIZE = 16
+# The end of a test file's name, as in "20270103T092443Z_shop_d72e324f-8b5c.dump.5f0c1a9e.pgbr-probe".
+PROBE_SUFFIX = re.compile(rf"\.[0-9a-f]{{8}}{re.escape(PROBE_NAME)}\Z")
 
 
 class KeyOccupied(StoreError):
@@ -50,7 +54,7 @@ class Location:
         # A name that is never used again lets the storage scan delete a leftover file safely.
         suffix = f".{secrets.token_hex(4)}{PROBE_NAME}"
         probe = f"{key}{suffix}"
-        content = secrets.token_bytes(16)
+        content = secrets.token_bytes(PROBE_SIZE)
         store.put_bytes(probe, content, overwrite=True)
         try:
             mine = store_for(self.storage, retry_seconds=RETRY_SECONDS)
@@ -62,6 +66,11 @@ class Location:
         finally:
             with suppress(StoreError):
                 store.delete(probe)
+
+
+def is_probe(info: ObjectInfo) -> bool:
+    """Return whether an object is a test file of `Location.is_same_by_probe`."""
+    return info.size == PROBE_SIZE and bool(PROBE_SUFFIX.search(info.key))
 
 
 def same_location_error(name: str, other: Location) -> KeyOccupied:

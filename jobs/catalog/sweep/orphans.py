@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import re
 import time
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -44,8 +43,6 @@ MAX_REMEMBERED = 100_000  # Beyond this, each object is counted as a separate ba
 FILE_NAME_PATTERN = re.compile(
     r"\d{8}T\d{6}Z_[A-Za-z0-9._-]+_(?:[0-9a-f]{8}-[0-9a-f]{4}\.(?:dump|sql(?:\.gz|\.zst)?|tar)(?:\.age)?|[0-9a-f]{32}\.upload)"
 )
-# The test file that a copy writes beside a backup file, such as "NAME.dump.5f0c1a9e.pgbr-probe".
-COPY_PROBE_PATTERN = re.compile(rf"\.[0-9a-f]{{8}}{re.escape(PROBE_NAME)}\Z")
 
 
 class OrphanScanner:
@@ -77,8 +74,6 @@ class OrphanScanner:
             key = backup_file_key(info.key)
             if key in known:
                 self._report.known.tally(info.size)
-            elif COPY_PROBE_PATTERN.search(info.key):
-                self._delete_old_probe(info)
             elif not FILE_NAME_PATTERN.fullmatch(key.rsplit("/", 1)[-1]):
                 if not key.endswith((PROBE_NAME, MARKER_FILE)):  # SFTP can show a local storage's marker.
                     self._report.foreign.tally(info.size)
@@ -86,12 +81,6 @@ class OrphanScanner:
                 if len(self._done) < MAX_REMEMBERED:
                     self._done.add(key)
                 self._handle_orphan(key, info)
-
-    def _delete_old_probe(self, info: ObjectInfo) -> None:
-        """Delete the test file that a copy left because its worker or its storage failed."""
-        if timezone.now() - info.modified >= MIN_ORPHAN_AGE:
-            with suppress(StoreError):  # The next scan tries again.
-                self._store.delete(info.key)
 
     def _handle_orphan(self, key: str, info: ObjectInfo) -> None:
         has_time = len(self._done) <= MAX_INSPECTED and time.monotonic() < self._until

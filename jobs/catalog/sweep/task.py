@@ -15,10 +15,11 @@ from django.db.utils import Error
 from django.utils import timezone
 
 from jobs.catalog import deletion
+from jobs.catalog.copier.same_location import is_probe
 from jobs.catalog.lost_wal import missing_wal
 from jobs.catalog.overwrites import earlier_version_advice
 from jobs.catalog.storages import is_disabled, store_for, unreachable_storage_ids
-from jobs.catalog.sweep.orphans import OrphanScanner
+from jobs.catalog.sweep.orphans import MIN_ORPHAN_AGE, OrphanScanner
 from jobs.catalog.sweep.pitr_objects import PitrScanner, recheck_missing_wal, report_missing_wal
 from jobs.catalog.sweep.report import SweepReport
 from jobs.metadata.connections import release_connection
@@ -135,8 +136,10 @@ def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
     orphans, pitr = OrphanScanner(storage, store, report, until), PitrScanner(storage, store, report)
     try:
         for page in _list_pages(store, normalize_prefix(storage.prefix), until, report):
-            orphans.scan_page([info for info in page if not is_pitr_key(info.key)])
-            pitr.scan_page([info for info in page if is_pitr_key(info.key)])
+            _delete_old_probes(store, page)
+            files = [info for info in page if not is_probe(info)]
+            orphans.scan_page([info for info in files if not is_pitr_key(info.key)])
+            pitr.scan_page([info for info in files if is_pitr_key(info.key)])
             with release_connection():
                 seen |= _intact_copy_ids(storage, page)
     except StoreError as error:
@@ -145,6 +148,18 @@ def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
         report.error = f"The storage cannot be listed, so only known copies were checked. {error}"
     detect_missing(storage, store, seen)
     pitr.finish()
+
+
+def _delete_old_probes(store: Store, page: list[ObjectInfo]) -> None:
+    """Delete the test files that copies left because their worker or their storage failed."""
+    for info in filter(is_probe, page):
+        if timezone.now() - info.modified < MIN_ORPHAN_AGE:
+            continue
+        try:
+            store.delete(info.key)
+        except StoreError as error:  # A storage that allows no deletions must still be scanned.
+            if error.transient:
+                raise
 
 
 def _list_pages(store: Store, prefix: str, until: float, report: SweepReport) -> Iterator[list[ObjectInfo]]:

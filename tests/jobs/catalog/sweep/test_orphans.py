@@ -35,24 +35,26 @@ def test_storage_scan_deletes_orphaned_files_of_this_installation(nas: Storage) 
     assert sorted(keys(nas)) == sorted([known.key, f"{known.key}.globals.sql", f"{known.key}.json"])
 
 
+@pytest.mark.parametrize("directory", ["shop", "pitr/main-0123abcd/base"])
 @pytest.mark.parametrize(("hours", "is_kept"), [(23, True), (25, False)])
 def test_storage_scan_deletes_the_test_file_of_an_interrupted_copy_after_a_day(
-    nas: Storage, monkeypatch: pytest.MonkeyPatch, hours: int, is_kept: bool
+    nas: Storage, monkeypatch: pytest.MonkeyPatch, directory: str, hours: int, is_kept: bool
 ) -> None:
     def unreachable(key: str) -> None:
         raise StoreError("The disk is not mounted.", transient=True)
 
     known, store = put(nas), store_for(nas)
     copy_of(known)
-    files = set(Path(nas.folder).rglob("*"))
+    key = f"{directory}/20260102T030405Z_0123abcd-0123.tar.zst"
+    files = set(Path(nas.folder).rglob("*Z_*"))
     with monkeypatch.context() as patch:
         patch.setattr(store, "delete", unreachable)
-        assert Location(nas, known.key).is_same_by_probe(store, known.key)
-    (left,) = set(Path(nas.folder).rglob("*")) - files
+        assert Location(nas, key).is_same_by_probe(store, key)
+    (left,) = set(Path(nas.folder).rglob("*Z_*")) - files
     written = (datetime.now(UTC) - timedelta(hours=hours)).timestamp()
     os.utime(left, (written, written))
     swept = sweep_storage(nas)
-    assert set(Path(nas.folder).rglob("*")) == (files | {left} if is_kept else files)
+    assert set(Path(nas.folder).rglob("*Z_*")) == (files | {left} if is_kept else files)
     assert (swept.known.count, swept.strays.count, swept.foreign.count) == (3, 0, 0)
 
 
