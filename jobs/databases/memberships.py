@@ -8,31 +8,43 @@ from pgbr.postgres.client.connection.session import Session, read_rows
 from pgbr.postgres.restore.role_plan import SERVER_ACCESS_ROLES
 from pgbr.util.text import quote_identifier
 
-# These owners are left out:
-# - Those that lead to a superuser's powers, as CREATEROLE does before PostgreSQL 16.
-# - Members of the role, because PostgreSQL refuses a cycle.
-# - All of them if the login switches to another role, whose other members would gain the privileges too.
-OTHER_OWNERS = """
+# Owners that lead to a superuser are left out, because joining them would make the role one too.
+OWNERS = """
 SELECT r.rolname::text FROM pg_catalog.pg_roles r, pg_catalog.pg_database d
 WHERE d.datname = pg_catalog.current_database() AND r.rolname !~ '^pg_'
     AND (r.oid = d.datdba
         OR r.oid IN (SELECT refobjid FROM pg_catalog.pg_shdepend WHERE dbid = d.oid AND deptype = 'o'))
     AND NOT pg_catalog.pg_has_role(r.oid, 'MEMBER')
-    AND NOT pg_catalog.pg_has_role(r.oid, current_user, 'MEMBER')
-    AND current_user = session_user
     AND NOT EXISTS (
-        SELECT FROM pg_catalog.pg_roles s
-        WHERE pg_catalog.pg_has_role(r.oid, s.oid, 'MEMBER')
-            AND (s.rolsuper OR s.rolname = ANY(%s::name[])
-                OR (s.rolcreaterole AND pg_catalog.current_setting('server_version_num')::int < 160000)))
+        SELECT FROM pg_catalog.pg_roles s WHERE s.rolsuper AND pg_catalog.pg_has_role(r.oid, s.oid, 'MEMBER'))
+    AND {condition}
 ORDER BY 1 LIMIT 20
+"""
+# No GRANT is advised for these owners:
+# - Members of the role, because PostgreSQL refuses a cycle.
+# - All of them if the login switches to another role, whose other members would gain the privileges too.
+# - Those that lead to a superuser's powers, as CREATEROLE does before PostgreSQL 16.
+CAN_JOIN = """
+NOT pg_catalog.pg_has_role(r.oid, current_user, 'MEMBER')
+AND current_user = session_user
+AND NOT EXISTS (
+    SELECT FROM pg_catalog.pg_roles s
+    WHERE pg_catalog.pg_has_role(r.oid, s.oid, 'MEMBER')
+        AND (s.rolname = ANY(%s::name[])
+            OR (s.rolcreaterole AND pg_catalog.current_setting('server_version_num')::int < 160000)))
 """
 INHERITS = "SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = current_user AND rolinherit"
 
 
+def unjoined_owners(session: Session) -> list[str]:
+    """Return the owners of the database and its objects that the session's role is not a member of."""
+    return [str(name) for (name,) in read_rows(session, OWNERS.format(condition="true"))]
+
+
 def other_owners(session: Session) -> list[str]:
-    """Return the owners of the database and its objects that the session's role should join."""
-    return [str(name) for (name,) in read_rows(session, OTHER_OWNERS, [sorted(SERVER_ACCESS_ROLES)])]
+    """Return those of the `unjoined_owners` that the session's role can safely join."""
+    rows = read_rows(session, OWNERS.format(condition=CAN_JOIN), [sorted(SERVER_ACCESS_ROLES)])
+    return [str(name) for (name,) in rows]
 
 
 def inherits_privileges(session: Session) -> bool:

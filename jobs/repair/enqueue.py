@@ -228,14 +228,23 @@ def check_ownership(
     for (owner,) in owners:
         if owner in facts.assumable:
             return [Finding("stop", title, remedy=f"Use `--role {shlex.quote(owner)}`.")]
+    if role and _owns_all(session, changed):
+        return [Finding("stop", title, remedy="Omit `--role`.")]
     missing = sorted({one.owner for one in tables if not one.owned})
-    would_help = bool(owners) or inherits_privileges(session)  # `--role` can name only one owner.
+    inherits = inherits_privileges(session)
+    would_help = bool(owners) or inherits  # `--role` can name only one owner.
     grant = grant_advice(missing, facts.user)
     if grant and would_help and set(missing) <= set(other_owners(session)):
-        omit = "omit `--role` and " if role else ""
+        omit = "omit `--role` and " if role and inherits else ""
         remedy = f"{ADD_AGAIN} If the owner cannot log in, {omit}grant a membership instead. {grant}"
         return [Finding("stop", title, remedy=remedy)]
     return [Finding("stop", title, remedy=ADD_AGAIN)]
+
+
+def _owns_all(session: Session, keys: list[RelationKey]) -> bool:
+    with read_only_transaction(session):
+        tables = queries.with_partitions(session, queries.find_tables(session, keys))
+    return all(table.owned for table in tables)
 
 
 def _changed_tables(order: RepairOrder, keys: Iterable[RelationKey]) -> list[RelationKey]:

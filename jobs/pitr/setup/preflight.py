@@ -12,7 +12,7 @@ from croniter import croniter
 from jobs.catalog.encryption import missing_key_warning
 from jobs.catalog.storages import destination_error
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.memberships import grant_advice, other_owners
+from jobs.databases.memberships import grant_advice, other_owners, unjoined_owners
 from jobs.databases.metadata_database import own_identity
 from jobs.databases.registration import interactive_session
 from jobs.errors import Conflict
@@ -93,7 +93,8 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         conninfo = conninfo_for(database)
         with interactive_session(conninfo) as conn:
             facts, needs = read_facts(conn), read_needs(conn)
-            owners = other_owners(conn)
+            owners = unjoined_owners(conn)
+            joinable = other_owners(conn)
     except PoolerDetected:
         return Inspection([POOLER])
     except (PgToolsError, CannotDecrypt) as error:
@@ -115,7 +116,7 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         found += [*standby.findings(facts), *check_programs(facts.major)]
         found += check_needs(needs, facts.major, settings.recovery_settings, database)
         if owners and not facts.in_recovery:
-            found.append(_missing_membership(conninfo.user, owners))
+            found.append(_missing_membership(conninfo.user, owners, joinable))
         if storage and missing_key_warning(storage):
             found.append(_missing_key(storage.name))
     return Inspection(sorted(found, key=lambda each: ("stop", "warn", "ok").index(each.level)), facts)
@@ -287,12 +288,13 @@ def _managed(facts: SourceFacts) -> Finding:
     )
 
 
-def _missing_membership(role: str, owners: list[str]) -> Finding:
+def _missing_membership(role: str, owners: list[str], joinable: list[str]) -> Finding:
+    remedy = "For those jobs, add the database again under another name with the owner's URL."
     return Finding(
         "warn",
         f"The role {role} is not a member of {format_names(owners)}",
         "It can stream the WAL, but cannot repair or recover what other roles own.",
-        grant_advice(owners, role),
+        grant_advice(joinable, role) if joinable else remedy,
     )
 
 

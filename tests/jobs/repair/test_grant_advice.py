@@ -6,6 +6,9 @@ import psycopg
 import pytest
 
 from jobs import services
+from jobs.models import Database
+from jobs.pitr.setup import preflight
+from jobs.pitr.setup.options import PitrSettings
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import base_backups, sources
 
@@ -63,6 +66,8 @@ def test_harmful_or_ineffective_grant_is_not_advised(admin, call, roles):
     assert refused.code == 2
     assert "with the owner's URL" in refused.err
     assert "GRANT" not in refused.err
+    findings = preflight.inspect(Database.objects.get(), PitrSettings(), None).findings
+    assert any("is not a member of" in each.title and "sales" in each.title for each in findings)
 
 
 def test_repair_with_the_role_of_one_of_two_owners_is_accepted_after_the_advice(admin, call):
@@ -70,4 +75,13 @@ def test_repair_with_the_role_of_one_of_two_owners_is_accepted_after_the_advice(
     advice = call(*PREVIEW, "--role", "sales").err
     assert "omit `--role`" in advice
     admin.execute(re.search("GRANT [^;]*;", advice)[0])
+    assert "Omit `--role`" in call(*PREVIEW, "--role", "sales").err
     assert call(*PREVIEW).code == 0
+
+
+def test_role_without_inheritance_keeps_its_option_after_the_advice(admin, call):
+    admin.execute("ALTER ROLE app NOINHERIT; ALTER TABLE visits OWNER TO sales")
+    advice = call(*PREVIEW, "--role", "sales").err
+    assert "omit `--role`" not in advice
+    admin.execute(re.search("GRANT [^;]*;", advice)[0])
+    assert call(*PREVIEW, "--role", "sales").code == 0
