@@ -41,7 +41,7 @@ def unjoined_owners(session: Session) -> list[str]:
     return [str(name) for (name,) in read_rows(session, OWNERS.format(condition="true"))]
 
 
-def other_owners(session: Session) -> list[str]:
+def joinable_owners(session: Session) -> list[str]:
     """Return those of the `unjoined_owners` that the session's role can safely join."""
     rows = read_rows(session, OWNERS.format(condition=CAN_JOIN), [sorted(SERVER_ACCESS_ROLES)])
     return [str(name) for (name,) in rows]

@@ -15,7 +15,7 @@ from jobs.access.roles import Role, require_role, visible_to
 from jobs.databases import source
 from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
 from jobs.databases.editing import DatabaseChange
-from jobs.databases.memberships import other_owners
+from jobs.databases.memberships import joinable_owners
 from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import NotFound
 from jobs.models import Database
@@ -96,9 +96,9 @@ def check_connection(database: Database) -> dict[str, Any]:
     The extra key `missing_privileges` lists the privileges that a full dump would lack, and `createdb_advice`
     is None unless restores would lack CREATEDB. `recovery_lacks` lists the role attributes and the setting
     that point-in-time recovery would lack, and `other_owners` the owners of objects that the role is not a
-    member of. `version_note` is None unless the server is too old or too new for some jobs. The result or
-    the error is saved in the row. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt` with an actionable
-    message.
+    member of but can safely join. `version_note` is None unless the server is too old or too new for some
+    jobs. The result or the error is saved in the row. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt`
+    with an actionable message.
     """
     try:
         conninfo = conninfo_for(database)
@@ -124,7 +124,7 @@ def _recovery_facts(connection: Session) -> dict[str, list[str]]:
         row = connection.execute(RECOVERY_LACKS).fetchone() or ()
     names = ("REPLICATION", "CREATEDB", "max_slot_wal_keep_size")
     lacks = [name for name, is_lacking in zip(names, row, strict=False) if is_lacking]
-    return {"recovery_lacks": lacks, "other_owners": other_owners(connection)}
+    return {"recovery_lacks": lacks, "other_owners": joinable_owners(connection)}
 
 
 def _createdb_advice(connection: Session) -> str | None:

@@ -18,7 +18,7 @@ from jobs.access.secrets import encrypt
 from jobs.catalog.encryption import require_key
 from jobs.databases.admission_rules import target_need
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.memberships import grant_advice, inherits_privileges, other_owners
+from jobs.databases.memberships import grant_advice, inherits_privileges, joinable_owners
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
@@ -234,7 +234,7 @@ def check_ownership(
     inherits = inherits_privileges(session)
     would_help = bool(owners) or inherits  # `--role` can name only one owner.
     grant = grant_advice(missing, facts.user)
-    if grant and would_help and set(missing) <= set(other_owners(session)):
+    if grant and would_help and set(missing) <= set(joinable_owners(session)):
         omit = "omit `--role` and " if role and inherits else ""
         remedy = f"{ADD_AGAIN} If the owner cannot log in, {omit}grant a membership instead. {grant}"
         return [Finding("stop", title, remedy=remedy)]

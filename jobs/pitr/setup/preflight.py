@@ -12,7 +12,7 @@ from croniter import croniter
 from jobs.catalog.encryption import missing_key_warning
 from jobs.catalog.storages import destination_error
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.memberships import grant_advice, other_owners, unjoined_owners
+from jobs.databases.memberships import grant_advice, joinable_owners, unjoined_owners
 from jobs.databases.metadata_database import own_identity
 from jobs.databases.registration import interactive_session
 from jobs.errors import Conflict
@@ -94,7 +94,7 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         with interactive_session(conninfo) as conn:
             facts, needs = read_facts(conn), read_needs(conn)
             owners = unjoined_owners(conn)
-            joinable = other_owners(conn)
+            joinable = joinable_owners(conn)
     except PoolerDetected:
         return Inspection([POOLER])
     except (PgToolsError, CannotDecrypt) as error:
