@@ -289,12 +289,14 @@ def _managed(facts: SourceFacts) -> Finding:
 
 
 def _missing_membership(role: str, owners: list[str], joinable: list[str]) -> Finding:
-    remedy = "For those jobs, add the database again under another name with the owner's URL."
+    grant = grant_advice(joinable, role) if joinable else ""
+    others = [name for name in owners if not (grant and name in joinable)]
+    owner_url = f"For {format_names(others)}, add the database again under another name with the owner's URL."
     return Finding(
         "warn",
         f"The role {role} is not a member of {format_names(owners)}",
         "It can stream the WAL, but cannot repair or recover what other roles own.",
-        grant_advice(joinable, role) if joinable else remedy,
+        f"{owner_url} {grant}".strip() if others else grant,
     )
 
 

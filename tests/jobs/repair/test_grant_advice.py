@@ -70,6 +70,14 @@ def test_harmful_or_ineffective_grant_is_not_advised(admin, call, roles):
     assert any("is not a member of" in each.title and "sales" in each.title for each in findings)
 
 
+def test_recovery_check_has_a_remedy_for_each_owner(admin):
+    admin.execute("GRANT pg_execute_server_program TO sales")
+    findings = preflight.inspect(Database.objects.get(), PitrSettings(), None).findings
+    (remedy,) = [each.remedy for each in findings if "is not a member of" in each.title]
+    assert remedy.startswith("For sales, add the database again under another name with the owner's URL.")
+    assert remedy.endswith('GRANT "web" TO "app";')
+
+
 def test_repair_with_the_role_of_one_of_two_owners_is_accepted_after_the_advice(admin, call):
     admin.execute("GRANT sales TO app")
     advice = call(*PREVIEW, "--role", "sales").err
