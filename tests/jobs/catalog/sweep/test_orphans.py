@@ -58,6 +58,25 @@ def test_storage_scan_deletes_the_test_file_of_an_interrupted_copy_after_a_day(
     assert (swept.known.count, swept.strays.count, swept.foreign.count) == (3, 0, 0)
 
 
+@pytest.mark.parametrize(
+    ("name", "size"),
+    [("a.5f0c1a9e.pgbr-probe", 17), ("a.pgbr-probe", 16), ("a.5f0c1a9e.pgbr-probe.txt", 16)],
+)
+def test_storage_scan_keeps_a_file_that_only_resembles_a_test_file(
+    nas: Storage, name: str, size: int
+) -> None:
+    copy_of(put(nas))
+    kept, deleted = Path(nas.folder, "shop", name), Path(nas.folder, "shop", "b.5f0c1a9e.pgbr-probe")
+    kept.parent.mkdir(exist_ok=True)
+    kept.write_bytes(b"x" * size)
+    deleted.write_bytes(b"x" * 16)
+    for path in (kept, deleted):
+        os.utime(path, (0, 0))
+    sweep_storage(nas)
+    assert kept.exists()
+    assert not deleted.exists()
+
+
 def test_files_known_to_another_storage_at_the_same_location_are_not_orphans(
     nas: Storage, other_user: User
 ) -> None:
