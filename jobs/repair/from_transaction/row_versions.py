@@ -66,10 +66,14 @@ WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
 """  # noqa: S608
 TABLE_OIDS = "SELECT oid::bigint FROM pg_class WHERE relkind IN ('r', 'p')"
 NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
+# A sequence that is unused since RESTART or setval(..., false) has no last value. The last column is a query
+# for the number before its next one.
 LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid),
-    COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint
+    COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint,
+    format('SELECT last_value - %%1$s FROM %%2$s WHERE %%1$s > 0 AND last_value > %%1$s',
+        q.seqincrement, s.oid::regclass)
 {KEY_SEQUENCES}
-"""
+"""  # noqa: S608
 
 
 class Relation(NamedTuple):
@@ -251,10 +255,12 @@ class RowReader(FoundRows):
                 self._whole[one.oid] = WholeTable(session, one)
 
     def _read_sequences(self, session: Session, tables: set[int]) -> None:
-        for row in session.execute(LAST_VALUES, [with_parents(session, list(tables))]):
+        for *row, before_next in session.execute(LAST_VALUES, [with_parents(session, list(tables))]):
             schema, name, value, table = map(copying.decoded, row)
             if (schema, name) in self.restarted:
                 self._renumbered.add(table)
+            if value is None:
+                (value,) = session.execute(before_next).fetchone() or (None,)
             if value is not None:
                 self.last_values.setdefault((schema, name), value)
 

@@ -33,7 +33,7 @@ from pgbr.postgres.wal.walker import file_key
 SEQUENCES = f"""
 SELECT DISTINCT n.nspname::text, s.relname::text, s.oid, s.relfilenode, {IS_PLAIN} AND seqincrement > 0,
     coalesce(pg_partition_root(a.attrelid)::oid, a.attrelid), a.attname::text,
-    ({LOGGED_AHEAD} + seqcache) * seqincrement
+    ({LOGGED_AHEAD} + seqcache) * seqincrement, seqincrement
 {KEY_SEQUENCES}
 """
 # Each column of the given tables, with itself and with all columns that it refers to, directly or not. The
@@ -74,6 +74,7 @@ class LiveSequence:
     columns: list[tuple[int, str]]
     last_issued: int | None
     margin: int
+    increment: int
 
 
 def read_sequences(live: Session, tables: list[int]) -> list[LiveSequence]:
@@ -86,11 +87,11 @@ def read_sequences(live: Session, tables: list[int]) -> list[LiveSequence]:
         holders[parent, parent_column].append((table, column))
     found = []
     for row in live.execute(SEQUENCES, [with_parents(live, tables)]):
-        schema, name, oid, filenode, is_plain, table, column, margin = row
+        schema, name, oid, filenode, is_plain, table, column, margin, increment = row
         key = schema, name
         columns = holders[table, column]
         last_issued = _last_issued(live, key) if is_plain and columns else None
-        found.append(LiveSequence(key, oid, filenode, columns, last_issued, margin))
+        found.append(LiveSequence(key, oid, filenode, columns, last_issued, margin, increment))
     return found
 
 
@@ -108,6 +109,8 @@ def add_positions(
         if start := wal.positions.get(file):
             if start.is_called:
                 found.last_values[sequence.key] = start.value
+            elif 0 < sequence.increment < start.value:
+                found.last_values[sequence.key] = start.value - sequence.increment
             continue
         highest = max(_issued_before(found, sequence, wal.next_records.get(file)), default=None)
         if highest is None:
