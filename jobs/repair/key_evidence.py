@@ -29,7 +29,7 @@ from jobs.repair.rows.fit import live_tables
 from jobs.repair.rows.key_columns import numbered_key
 from jobs.repair.rows.strangers import key_references, named_parents
 from jobs.repair.selections.selection import RepairSelection
-from jobs.repair.source import OldState, State
+from jobs.repair.source import OldState, Period, State
 from jobs.repair.source_reader import SourceReader, recover_states
 from jobs.restore.tables import queries
 from jobs.restore.tables.journal import SequencePosition
@@ -77,6 +77,8 @@ class KeyEvidence:
         self.history.truncated = self._truncated(
             order.source if isinstance(order.source, OldState) else self._start
         )
+        if isinstance(order.source, Period):
+            _, self.history.period_end = order.source.span(order.database)
         self.history.restored = control.retry_on_outage(self._restored_state)
         if self._start.start.backup:
             self.history.advised = control.retry_on_outage(self._advised_statements)
@@ -134,15 +136,13 @@ class KeyEvidence:
     def _truncated(self, source: OldState) -> set[tuple[str, str]]:
         return self._control.retry_on_outage(partial(truncations.truncated_tables, self._order, source))
 
-    def _advised_statements(self) -> list[str]:
+    def _advised_statements(self) -> dict[str, datetime]:
         since, _ = self._start.span(self._order.database)
         jobs = RestoreJob.objects.filter(
             database=self._order.database, repair__isnull=False, created_at__gt=since
         )
-        statements: list[str] = []
-        for advised in jobs.values_list("repair__result__sequence_statements", flat=True):
-            statements += advised or []
-        return statements
+        rows = jobs.order_by("-created_at").values_list("created_at", "repair__result__sequence_statements")
+        return {statement: created_at for created_at, advised in rows for statement in advised or ()}
 
     def _restored_state(self) -> Restored:
         database = self._order.database

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from enum import Enum, auto
 
 from psycopg import errors
@@ -37,6 +38,7 @@ AGE_OF_INDEXES = """
 SELECT max(age(d.xmin)) FROM pg_index
 JOIN pg_depend d ON (classid, objid) = ('pg_class'::regclass, indexrelid) WHERE indrelid = %s::oid
 """
+SEQUENCE_FILES = "SELECT unnest(ARRAY[oid, relfilenode])::bigint FROM pg_class WHERE relkind = 'S'"
 
 
 class Restored(Enum):
@@ -53,13 +55,16 @@ class KeyHistory:
 
     - `truncated` are the tables that were emptied.
     - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.
-    - `advised` are the statements with which previews have since asked the user to advance sequences.
+    - `advised` has the statements with which previews have since asked the user to advance sequences, each
+      with the time of the first such preview.
+    - `period_end` is set for a period that does not last until now.
     """
 
     target: Identifiers
     truncated: Collection[RelationKey] = ()
     starts: Mapping[int, list[Start]] | None = None
-    advised: Collection[str] = ()
+    advised: Mapping[str, datetime] = field(default_factory=dict)
+    period_end: datetime | None = None
     restored: Restored = Restored.EARLIER
     source: Identifiers = field(default_factory=Identifiers)
     _decided: dict[int, ReissuedKeys] = field(default_factory=dict)
@@ -130,15 +135,51 @@ class KeyHistory:
             return None
         return self._decided[oid]
 
+    def kept_keys_in_period(
+        self,
+        session: Session,
+        live: Description,
+        positions: Iterable[SequencePosition],
+        went_back: Collection[RelationKey],
+    ) -> bool:
+        """Return whether nothing suggests that the table's keys were issued again before the period's end.
+
+        The rows that the period updated are then the same rows, whatever happened to the sequence later.
+        """
+        end = self.period_end
+        key = numbered_key(session, live) if end else None
+        if end is None or key is None or self._is_replaced(live) or live.table.key in self.truncated:
+            return False
+        highest = max((one.value for one in positions if one.key == key.sequence), default=None)
+        if highest is None or key.sequence in went_back:
+            return False
+        if any(at <= end and is_advanced_by(text, key.sequence) for text, at in self.advised.items()):
+            return False
+        starts = self._starts_of(session, key)
+        in_period = [one for one in starts if one.next_commit_at and one.next_commit_at <= end]
+        lowest = _lowest_used(in_period, key)
+        return lowest is None or lowest >= highest
+
+    def _starts_of(self, session: Session, key: SequenceColumn) -> list[Start]:
+        """Return what the WAL shows of a sequence. Its first file has its OID as its number.
+
+        RESTART gives it another file, and nothing records which one it left. After one, every file that
+        belongs to no sequence now therefore counts as its own.
+        """
+        starts = self.starts or {}
+        last_file = starts.get(key.filenode, [])
+        found = [*starts.get(key.oid, []), *last_file]
+        if key.filenode != key.oid and any(one.next_commit_at and not one.is_called for one in last_file):
+            for file in starts.keys() - {file for (file,) in session.execute(SEQUENCE_FILES)}:
+                found += [one for one in starts[file] if one.next_commit_at]
+        return found
+
     def _lowest_position(
         self, session: Session, live: Description, key: SequenceColumn, highest: int | None
     ) -> int | None:
         """Return the lowest position that the sequence may have had since, or None without any evidence."""
-        # A sequence's first file has its OID as its number, and RESTART gives it another.
-        starts = self.starts or {}
-        first_file = starts.get(key.oid, [])
-        last_file = starts.get(key.filenode, [])
-        logged = _lowest_used([*first_file, *last_file], key)
+        first_file = (self.starts or {}).get(key.oid, [])
+        logged = _lowest_used(self._starts_of(session, key), key)
         if self._is_replaced(live):
             if self.restored is Restored.DIVERGED:
                 return ALL_KEYS

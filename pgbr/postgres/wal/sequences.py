@@ -21,11 +21,15 @@ LOGGED_AHEAD = 32  # nextval() logs a position that is this many numbers beyond 
 
 @dataclass
 class Start:
-    """A position from which a sequence went on. `following` is the value of its next record, if any."""
+    """A position from which a sequence went on. `following` is the value of its next record, if any.
+
+    `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
+    """
 
     value: int
     is_called: bool
     following: int | None = None
+    next_commit_at: datetime | None = None
 
 
 def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[int, list[Start]]:
@@ -40,12 +44,12 @@ def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[
             for _, offset, length, xid, kind, file in batch.records:
                 if kind == SEQUENCE:
                     positions.add(file, xid, Start(*ROW.unpack_from(batch.data, offset + length - ROW.size)))
-                elif not positions.is_reached and kind in control.ENDINGS:
+                elif kind in control.ENDINGS and (positions.undated or not positions.is_reached):
                     ending = control.read_ending(batch.data[offset : offset + length], xid, kind, major)
                     if kind in control.COMMITS and ending.time > since:
-                        positions.reach()
-                    else:
-                        positions.forget(ending.xids)
+                        positions.commit(ending.time)
+                    elif not positions.is_reached:
+                        positions.forget(ending.xids, is_commit=kind in control.COMMITS)
     return positions.starts
 
 
@@ -53,12 +57,14 @@ class _Positions:
     def __init__(self) -> None:
         self.starts: dict[int, list[Start]] = {}
         self.is_reached = False
+        self.undated: list[Start] = []
         self._latest: dict[int, Start] = {}
         self._set_back: dict[int, list[tuple[int, Start]]] = {}  # by open transaction, with their files
 
     def add(self, file: int, xid: int, position: Start) -> None:
         previous = self._latest.get(file)
         self._latest[file] = position
+        self.undated.append(position)
         is_set_back = not position.is_called
         if previous:
             previous.following = position.value
@@ -70,12 +76,19 @@ class _Positions:
         if is_set_back and xid and not self.is_reached:
             self._set_back.setdefault(xid, []).append((file, position))
 
-    def forget(self, xids: list[int]) -> None:
+    def forget(self, xids: list[int], *, is_commit: bool) -> None:
         for xid in xids:
             self._set_back.pop(xid, None)
+        if is_commit:
+            self.undated.clear()
 
-    def reach(self) -> None:
+    def commit(self, time: datetime) -> None:
         self.is_reached = True
         for steps in self._set_back.values():
             for file, position in steps:
                 self.starts[file].append(position)
+                self.undated.append(position)
+        self._set_back.clear()
+        for position in self.undated:
+            position.next_commit_at = time
+        self.undated.clear()

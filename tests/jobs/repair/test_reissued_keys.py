@@ -19,6 +19,7 @@ INSERT INTO users (name) SELECT translate(md5(n::text), '0123456789', '') FROM g
 """
 STRANGER = "INSERT INTO users (name) VALUES ('stranger')"
 SET_BACK = "SELECT setval('users_id_seq', max(id)) FROM users"
+RESTART = "ALTER SEQUENCE users_id_seq RESTART"
 AUTHORS = "SELECT title || ': ' || name FROM posts JOIN users ON id = user_id ORDER BY 1"
 
 
@@ -119,6 +120,28 @@ def test_stranger_gets_no_post_after_the_sequence_was_restarted_further_on(repai
     assert shop.run(AUTHORS) == []
 
 
+@pytest.mark.parametrize("set_back", [f"{RESTART} 100", SET_BACK], ids=["restart", "setval"])
+def test_second_restart_of_a_sequence_does_not_hide_that_it_went_back(repairs, set_back):
+    shop = repairs.start(SITE + f"{RESTART} 101; INSERT INTO posts VALUES ('a', 99), ('b', 100)")
+    mistake = shop.commit("DELETE FROM posts; UPDATE users SET plan = 'old' WHERE id = 1")
+    shop.run(f"DELETE FROM users WHERE id = 100; {set_back}")
+    shop.run(STRANGER)
+    shop.run(f"{RESTART} 501")
+    repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run("SELECT title FROM posts") == ["a"]
+
+
+@pytest.mark.parametrize("options", [[], ["--replay"]], ids=["without-replay", "replay"])
+def test_sequence_that_was_unused_since_a_data_load_is_seen_to_go_back(repairs, options):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 99), ('b', 100)")
+    shop.run("SELECT setval('users_id_seq', max(id) + 1, false) FROM users")
+    mistake = shop.commit("DELETE FROM posts")
+    shop.run(f"DELETE FROM users WHERE id = 100; {SET_BACK}")
+    shop.run(STRANGER)
+    repairs.repair(*each(mistake), *options, "--skip-conflicts")
+    assert shop.run("SELECT title FROM posts") == ["a"]
+
+
 def test_stranger_gets_no_value_of_a_row_that_a_set_changed_twice(repairs):
     shop = repairs.start(SITE + "UPDATE users SET plan = 'pro'")
     run = [shop.commit(f"UPDATE users SET plan = '{plan}' WHERE id > 98") for plan in ("trial", "free")]
@@ -151,6 +174,65 @@ def test_stranger_whom_the_mistake_itself_seeded_gets_no_post(repairs):
     shop.run(STRANGER)
     repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
     assert shop.run(AUTHORS) == []
+
+
+WITH_WALLETS = """
+CREATE TABLE wallets (user_id int PRIMARY KEY REFERENCES users ON DELETE CASCADE, coins int, note text);
+INSERT INTO wallets SELECT id, 5 FROM users WHERE id < 3;
+UPDATE users SET name = 'member', plan = 'pro'; INSERT INTO posts VALUES ('a', 2), ('b', 50)
+"""
+FIRST_USERS = "SELECT concat_ws(' ', name, plan) FROM users WHERE id < 3 ORDER BY id"
+
+
+def moment(shop, kind):
+    return dump(shop).id if kind == "from" else shop.store()
+
+
+@pytest.mark.parametrize("kind", ["from", "at"])
+def test_restart_after_a_period_casts_no_doubt_on_the_rows_that_the_period_updated(repairs, kind):
+    shop = repairs.start(SITE + WITH_WALLETS)
+    start = moment(shop, kind)
+    shop.run("UPDATE users SET plan = 'free' WHERE id < 3; UPDATE wallets SET coins = 0; DELETE FROM posts")
+    period = [f"--{kind}={start}", f"--until={moment(shop, kind)}", "--table", "users", "wallets", "posts"]
+    shop.run(f"DELETE FROM users WHERE id = 1; {RESTART}")
+    shop.run(f"{STRANGER}; SELECT nextval('users_id_seq'); UPDATE wallets SET note = 'later'")
+    shop.run("INSERT INTO wallets VALUES (1, 0)")
+
+    deleted = repairs.repair(*period, "--only=deleted", "--preview")
+    assert [line["title"] for line in download(deleted)] == ["a"]  # This selection knows user 2 no more.
+    repairs.repair(*period, "--skip-conflicts")
+
+    assert shop.run(FIRST_USERS) == ["stranger free", "member pro"]
+    assert shop.run("SELECT concat_ws(' ', coins, note) FROM wallets ORDER BY user_id") == ["0", "5 later"]
+    assert shop.run(AUTHORS) == ["a: member", "b: member"]
+
+
+@pytest.mark.parametrize(
+    "set_back", [RESTART, "SELECT setval('users_id_seq', 1, false)"], ids=["restart", "setval"]
+)
+@pytest.mark.parametrize("afterwards", ["SELECT setval('users_id_seq', 1)", f"{RESTART} 2", f"{RESTART} 501"])
+def test_stranger_from_inside_a_period_stays_one_although_the_sequence_caught_up(
+    repairs, set_back, afterwards
+):
+    shop = repairs.start(SITE + WITH_WALLETS + f"; {RESTART} 101")
+    start = shop.store()
+    shop.run(f"DELETE FROM users WHERE id = 1; {set_back}")
+    shop.run(f"{STRANGER}; INSERT INTO wallets VALUES (1, 0); SELECT setval('users_id_seq', 500)")
+    period = [f"--at={start}", f"--until={shop.store()}", "--table", "users", "wallets"]
+    shop.run(afterwards)
+    repairs.repair(*period, "--skip-conflicts")
+    assert shop.run(FIRST_USERS) == ["stranger free", "member pro"]
+    assert shop.run("SELECT coins FROM wallets WHERE user_id = 1") == [0]
+
+
+def test_stranger_from_after_a_period_is_not_recognized_by_the_reverted_column_alone(repairs):
+    shop = repairs.start(SITE + WITH_WALLETS)
+    start = shop.store()
+    shop.run("UPDATE users SET plan = 'free' WHERE id = 1")
+    period = [f"--at={start}", f"--until={shop.store()}", "--table=users", "--column=plan"]
+    shop.run(f"DELETE FROM users WHERE id = 1; {RESTART}; {STRANGER}")
+    repairs.repair(*period, "--skip-conflicts")
+    assert shop.run(FIRST_USERS) == ["stranger free", "member pro"]
 
 
 def test_column_returns_from_the_backup_that_was_restored(repairs):
