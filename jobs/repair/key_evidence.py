@@ -77,13 +77,13 @@ class KeyEvidence:
         self.history.truncated = self._truncated(
             order.source if isinstance(order.source, OldState) else self._start
         )
-        if isinstance(order.source, Period):
-            _, self.history.period_end = order.source.span(order.database)
         self.history.restored = control.retry_on_outage(self._restored_state)
         if self._start.start.backup:
             self.history.advised = control.retry_on_outage(self._advised_statements)
         else:
             self.history.starts = self._read_starts()
+        if self.has_all_wal and isinstance(order.source, Period):
+            _, self.history.period_end = order.source.span(order.database)
 
     def complete(self, changes: Changes) -> bool:
         """Add the reissued keys of the tables and of their parents. Return whether the changes lacked any."""
@@ -136,13 +136,15 @@ class KeyEvidence:
     def _truncated(self, source: OldState) -> set[tuple[str, str]]:
         return self._control.retry_on_outage(partial(truncations.truncated_tables, self._order, source))
 
-    def _advised_statements(self) -> dict[str, datetime]:
+    def _advised_statements(self) -> list[str]:
         since, _ = self._start.span(self._order.database)
         jobs = RestoreJob.objects.filter(
             database=self._order.database, repair__isnull=False, created_at__gt=since
         )
-        rows = jobs.order_by("-created_at").values_list("created_at", "repair__result__sequence_statements")
-        return {statement: created_at for created_at, advised in rows for statement in advised or ()}
+        statements: list[str] = []
+        for advised in jobs.values_list("repair__result__sequence_statements", flat=True):
+            statements += advised or []
+        return statements
 
     def _restored_state(self) -> Restored:
         database = self._order.database

@@ -55,15 +55,14 @@ class KeyHistory:
 
     - `truncated` are the tables that were emptied.
     - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.
-    - `advised` has the statements with which previews have since asked the user to advance sequences, each
-      with the time of the first such preview.
-    - `period_end` is set for a period that does not last until now.
+    - `advised` are the statements with which previews have since asked the user to advance sequences.
+    - `period_end` is set for a period with a fixed end, if `starts` is complete.
     """
 
     target: Identifiers
     truncated: Collection[RelationKey] = ()
     starts: Mapping[int, list[Start]] | None = None
-    advised: Mapping[str, datetime] = field(default_factory=dict)
+    advised: Collection[str] = ()
     period_end: datetime | None = None
     restored: Restored = Restored.EARLIER
     source: Identifiers = field(default_factory=Identifiers)
@@ -135,42 +134,29 @@ class KeyHistory:
             return None
         return self._decided[oid]
 
-    def kept_keys_in_period(
-        self,
-        session: Session,
-        live: Description,
-        positions: Iterable[SequencePosition],
-        went_back: Collection[RelationKey],
+    def went_back_after_period(
+        self, session: Session, live: Description, positions: Iterable[SequencePosition]
     ) -> bool:
-        """Return whether nothing suggests that the table's keys were issued again before the period's end.
-
-        The rows that the period updated are then the same rows, whatever happened to the sequence later.
-        """
-        end = self.period_end
-        key = numbered_key(session, live) if end else None
+        """Return whether the WAL shows that the `reissued` keys were not issued again within the period."""
+        key, end = numbered_key(session, live), self.period_end
         if end is None or key is None or self._is_replaced(live) or live.table.key in self.truncated:
             return False
         highest = max((one.value for one in positions if one.key == key.sequence), default=None)
-        if highest is None or key.sequence in went_back:
-            return False
-        if any(at <= end and is_advanced_by(text, key.sequence) for text, at in self.advised.items()):
-            return False
         starts = self._starts_of(session, key)
         in_period = [one for one in starts if one.next_commit_at and one.next_commit_at <= end]
         lowest = _lowest_used(in_period, key)
-        return lowest is None or lowest >= highest
+        return highest is not None and (lowest is None or lowest >= highest)
 
     def _starts_of(self, session: Session, key: SequenceColumn) -> list[Start]:
         """Return what the WAL shows of a sequence. Its first file has its OID as its number.
 
-        RESTART gives it another file, and nothing records which one it left. After one, every file that
-        belongs to no sequence now therefore counts as its own.
+        Most forms of ALTER SEQUENCE give it a file with a higher number, and nothing records which one it
+        left. So each file in between counts as its own, unless it belongs to another sequence.
         """
         starts = self.starts or {}
-        last_file = starts.get(key.filenode, [])
-        found = [*starts.get(key.oid, []), *last_file]
-        if key.filenode != key.oid and any(one.next_commit_at and not one.is_called for one in last_file):
-            for file in starts.keys() - {file for (file,) in session.execute(SEQUENCE_FILES)}:
+        found = [*starts.get(key.oid, []), *starts.get(key.filenode, [])]
+        if between := {file for file in starts if key.oid < file < key.filenode}:
+            for file in between - {file for (file,) in session.execute(SEQUENCE_FILES)}:
                 found += [one for one in starts[file] if one.next_commit_at]
         return found
 

@@ -75,10 +75,10 @@ def compare_period(
                 session, table.live, table.parts, old.typed(table), set_back, only_ids=repair.restores_columns
             )
             difference.check_keys(equal, plan.kinds, changes, was_reset=was_reset)
-            if history.kept_keys_in_period(session, table.live, positions, set_back):
-                changes.kept_keys.append(table.changes.key)
-            elif set(plan.kinds) == {"deleted"} and (
-                reissued := history.reissued(session, table.live, positions, old.typed(table))
+            if (
+                set(plan.kinds) == {"deleted"}
+                and (reissued := history.reissued(session, table.live, positions, old.typed(table)))
+                and not history.went_back_after_period(session, table.live, positions)
             ):
                 difference.split_strangers(reissued)
     old.require_unique()

@@ -145,7 +145,7 @@ class Changes:
     `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
     values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
     For each of the `sequences` whose position is only a lower bound, `estimated` has its live position at the
-    time when the rows were read. In the tables of `kept_keys`, no key was issued again during the period.
+    time when the rows were read.
     """
 
     folder: Path
@@ -163,7 +163,6 @@ class Changes:
     source: Identifiers = field(default_factory=Identifiers)
     estimated: list[SequencePosition] = field(default_factory=list)
     nearby: Nearby = field(default_factory=Nearby)
-    kept_keys: list[RelationKey] = field(default_factory=list)
     lacks_key_evidence: bool = False  # Up to 1.3.0, previews had no `source`, nor the parents' sequences.
 
     @property
@@ -196,7 +195,6 @@ class Changes:
             source=Identifiers(**values.get("source", {})),
             estimated=_positions(values.get("estimated", [])),
             nearby=Nearby.from_dict(values.get("nearby", {})),
-            kept_keys=[(schema, name) for schema, name in values.get("kept_keys", ())],
             lacks_key_evidence=values.get("lacks_key_evidence", "source" not in values),
         )
 

@@ -82,6 +82,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         named_tables=policy.named_tables, is_set=changes.is_set, discard_edits=policy.discard_edits
     )
     hints = hints_by_table(changes, policy.map_columns, common)
+    conditions = {} if policy.trust_keys else strangers.load_conditions(session, changes)
     reissued = {keys.oid for keys in changes.reissued}
     for index, table in enumerate(changes.tables):
         if table not in named:
@@ -95,6 +96,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             continue
         staged = stage(session, index, table, load, hints[index])
         staged.has_doubted_keys = was_emptied or staged.live.table.oid in reissued
+        staged.strangers = conditions
         chosen.tables.append(staged)
         if was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)
@@ -106,9 +108,6 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             selected.append(staged)
         else:
             keep_nothing(session, staged)
-    conditions = {} if policy.trust_keys else strangers.load_conditions(session, changes, chosen.tables)
-    for staged in chosen.tables:
-        staged.strangers = conditions
     return selected
 
 

@@ -79,7 +79,7 @@ def digests(live: Description, groups: list[list[int]], alias: str) -> str:
     return f"ARRAY[{', '.join(found)}]::bigint[]"
 
 
-def load_conditions(session: Session, changes: Changes, tables: Sequence[Staged]) -> dict[int, str]:
+def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
     """Return for each table's OID the condition that its live row x is a stranger."""
     conditions = {}
     for reissued in changes.reissued:
@@ -90,19 +90,8 @@ def load_conditions(session: Session, changes: Changes, tables: Sequence[Staged]
                 continue
             if key := numbered_key(session, live):
                 conditions[table.oid] = _load_condition(session, live, key, reissued, changes)
-    for staged in tables:
-        if staged.live.table.oid in conditions and staged.changes.key in changes.kept_keys:
-            conditions[staged.live.table.oid] += f" AND NOT {_is_as_the_period_left_it(staged)}"
     _add_extending_tables(session, conditions)
     return conditions
-
-
-def _is_as_the_period_left_it(staged: Staged) -> str:
-    """Return the condition that x is the new form of an update. Some columns could be equal by chance."""
-    if staged.missing or any(column.name not in staged.names for column in staged.stored):
-        return "false"
-    return f"""EXISTS (SELECT FROM {staged.pairs} WHERE NOT n.pgbr_replaces
-        AND {staged.live.same_key("n", "x")} AND {same_text("n", "x", staged.names)})"""
 
 
 def key_references(session: Session, table: Table) -> list[Reference]:

@@ -142,8 +142,8 @@ def test_only_the_digests_of_the_needed_parents_are_loaded(make_live, monkeypatc
     loaded = []
     load = strangers.load_conditions
 
-    def counted(session, changes, tables):
-        conditions = load(session, changes, tables)
+    def counted(session, changes):
+        conditions = load(session, changes)
         (reissued,) = changes.reissued
         loaded.extend(session.execute(f"SELECT count(digests) FROM pgbr_digests_{reissued.oid}").fetchone())
         return conditions

@@ -120,13 +120,17 @@ def test_stranger_gets_no_post_after_the_sequence_was_restarted_further_on(repai
     assert shop.run(AUTHORS) == []
 
 
-@pytest.mark.parametrize("set_back", [f"{RESTART} 100", SET_BACK], ids=["restart", "setval"])
-def test_second_restart_of_a_sequence_does_not_hide_that_it_went_back(repairs, set_back):
+@pytest.mark.parametrize(
+    ("set_back", "alter"),
+    [(f"{RESTART} 100", f"{RESTART} 501"), (SET_BACK, "ALTER SEQUENCE users_id_seq AS bigint")],
+    ids=["restart", "type"],
+)
+def test_altering_a_sequence_does_not_hide_that_it_went_back(repairs, set_back, alter):
     shop = repairs.start(SITE + f"{RESTART} 101; INSERT INTO posts VALUES ('a', 99), ('b', 100)")
     mistake = shop.commit("DELETE FROM posts; UPDATE users SET plan = 'old' WHERE id = 1")
     shop.run(f"DELETE FROM users WHERE id = 100; {set_back}")
     shop.run(STRANGER)
-    shop.run(f"{RESTART} 501")
+    shop.run(alter)
     repairs.repair(*each(mistake), "--skip-conflicts")
     assert shop.run("SELECT title FROM posts") == ["a"]
 
@@ -184,27 +188,46 @@ UPDATE users SET name = 'member', plan = 'pro'; INSERT INTO posts VALUES ('a', 2
 FIRST_USERS = "SELECT concat_ws(' ', name, plan) FROM users WHERE id < 3 ORDER BY id"
 
 
-def moment(shop, kind):
-    return dump(shop).id if kind == "from" else shop.store()
-
-
-@pytest.mark.parametrize("kind", ["from", "at"])
-def test_restart_after_a_period_casts_no_doubt_on_the_rows_that_the_period_updated(repairs, kind):
+def test_restart_after_a_period_does_not_turn_its_updates_into_deletions(repairs):
     shop = repairs.start(SITE + WITH_WALLETS)
-    start = moment(shop, kind)
-    shop.run("UPDATE users SET plan = 'free' WHERE id < 3; UPDATE wallets SET coins = 0; DELETE FROM posts")
-    period = [f"--{kind}={start}", f"--until={moment(shop, kind)}", "--table", "users", "wallets", "posts"]
-    shop.run(f"DELETE FROM users WHERE id = 1; {RESTART}")
-    shop.run(f"{STRANGER}; SELECT nextval('users_id_seq'); UPDATE wallets SET note = 'later'")
-    shop.run("INSERT INTO wallets VALUES (1, 0)")
-
-    deleted = repairs.repair(*period, "--only=deleted", "--preview")
-    assert [line["title"] for line in download(deleted)] == ["a"]  # This selection knows user 2 no more.
-    repairs.repair(*period, "--skip-conflicts")
-
-    assert shop.run(FIRST_USERS) == ["stranger free", "member pro"]
-    assert shop.run("SELECT concat_ws(' ', coins, note) FROM wallets ORDER BY user_id") == ["0", "5 later"]
+    start = shop.store()
+    shop.run("UPDATE users SET plan = 'free' WHERE id = 2; DELETE FROM posts")
+    period = [f"--at={start}", f"--until={shop.store()}", "--table", "users", "posts"]
+    shop.run(RESTART)
+    repairs.repair(*period, "--only=deleted")
+    assert shop.run(FIRST_USERS) == ["member pro", "member free"]
     assert shop.run(AUTHORS) == ["a: member", "b: member"]
+
+
+@pytest.mark.parametrize("kind", ["time", "transaction"])
+def test_setval_is_noticed_although_the_next_transaction_used_the_sequence_too(repairs, kind):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 99), ('b', 100)")
+    start = shop.store()
+    mistake = shop.commit(f"DELETE FROM posts; DELETE FROM users WHERE id = 100; {SET_BACK}; {STRANGER}")
+    origin = [f"--at={start}"] if kind == "time" else each(mistake)
+    repairs.repair(*origin, "--table=posts", "--skip-conflicts")
+    assert shop.run("SELECT title FROM posts") == ["a"]
+
+
+def test_stranger_from_inside_a_period_counts_as_a_deletion(repairs):
+    shop = repairs.start(SITE + WITH_WALLETS)
+    start = shop.store()
+    shop.run(f"DELETE FROM users WHERE id = 100; {SET_BACK}")
+    shop.run(STRANGER)
+    period = [f"--at={start}", f"--until={shop.store()}", "--table=users"]
+    stopped = repairs.attempt(*period, "--only=deleted")
+    assert [(line["id"], line["name"]) for line in download(stopped)] == [("100", "member")]
+
+
+def test_row_that_a_period_between_backups_changed_may_be_a_stranger(repairs):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 99)")
+    start = dump(shop)
+    shop.run(f"DELETE FROM posts; DELETE FROM users WHERE id > 98; {SET_BACK}; {STRANGER}; {STRANGER}")
+    period = [f"--from={start.id}", f"--until={dump(shop).id}", "--table", "users", "posts"]
+    shop.run(f"DELETE FROM users WHERE id = 100; {SET_BACK}")
+    repairs.repair(*period, "--skip-conflicts")
+    assert shop.run("SELECT name FROM users WHERE id = 99") == ["stranger"]
+    assert shop.run(AUTHORS) == []
 
 
 @pytest.mark.parametrize(
@@ -225,14 +248,15 @@ def test_stranger_from_inside_a_period_stays_one_although_the_sequence_caught_up
     assert shop.run("SELECT coins FROM wallets WHERE user_id = 1") == [0]
 
 
-def test_stranger_from_after_a_period_is_not_recognized_by_the_reverted_column_alone(repairs):
-    shop = repairs.start(SITE + WITH_WALLETS)
+def test_stranger_gets_nothing_although_it_equals_the_row_that_a_period_blanked(repairs):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100)")
     start = shop.store()
-    shop.run("UPDATE users SET plan = 'free' WHERE id = 1")
-    period = [f"--at={start}", f"--until={shop.store()}", "--table=users", "--column=plan"]
-    shop.run(f"DELETE FROM users WHERE id = 1; {RESTART}; {STRANGER}")
+    shop.run("UPDATE users SET name = NULL WHERE id = 100; DELETE FROM posts")
+    period = [f"--at={start}", f"--until={shop.store()}", "--table", "users", "posts"]
+    shop.run(f"DELETE FROM users WHERE id = 100; {SET_BACK}; INSERT INTO users DEFAULT VALUES")
     repairs.repair(*period, "--skip-conflicts")
-    assert shop.run(FIRST_USERS) == ["stranger free", "member pro"]
+    assert shop.run("SELECT name FROM users WHERE id = 100") == [None]
+    assert shop.run("SELECT title FROM posts") == []
 
 
 def test_column_returns_from_the_backup_that_was_restored(repairs):
