@@ -92,7 +92,10 @@ class KeyEvidence:
         session = self._lock.require_target_session()
         found = {}
         with read_only_transaction(session):
-            positions = [*changes.sequences, *_highest_keys(session, changes)]
+            old_keys = sorted(_highest_keys(session, changes), key=lambda one: one.value)
+            if not isinstance(self._order.source, OldState):
+                self.history.old_keys = {one.key: one.value for one in old_keys}
+            positions = [*changes.sequences, *old_keys]
             if not self.has_all_wal:  # These sequences had not gone back when the preview read them.
                 positions += changes.estimated
             for table in _unsettled_tables(session, changes):

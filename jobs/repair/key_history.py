@@ -57,6 +57,7 @@ class KeyHistory:
     - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.
     - `advised` are the statements with which previews have since asked the user to advance sequences.
     - `period_end` is set for a period with a fixed end, if `starts` is complete.
+    - `old_keys` is set for transactions, and has the highest key of their old rows, by sequence.
     """
 
     target: Identifiers
@@ -64,6 +65,7 @@ class KeyHistory:
     starts: Mapping[int, list[Start]] | None = None
     advised: Collection[str] = ()
     period_end: datetime | None = None
+    old_keys: Mapping[RelationKey, int] | None = None
     restored: Restored = Restored.EARLIER
     source: Identifiers = field(default_factory=Identifiers)
     _decided: dict[int, ReissuedKeys] = field(default_factory=dict)
@@ -158,7 +160,11 @@ class KeyHistory:
         if between := {file for file in starts if key.oid < file < key.filenode}:
             for file in between - {file for (file,) in session.execute(SEQUENCE_FILES)}:
                 found += [one for one in starts[file] if one.next_commit_at]
-        return found
+        if self.old_keys is None:
+            return found
+        # A transaction's own inserts move the sequence on from there. Only setval() goes behind an old key.
+        old_key = self.old_keys.get(key.sequence, ALL_KEYS)
+        return [one for one in found if not one.may_be_nextval or one.value < old_key]
 
     def _lowest_position(
         self, session: Session, live: Description, key: SequenceColumn, highest: int | None

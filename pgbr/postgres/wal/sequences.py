@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from pgbr.postgres.wal import control_records as control
@@ -24,12 +24,14 @@ class Start:
     """A position from which a sequence went on. `following` is the value of its next record, if any.
 
     `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
+    The first record of a file `may_be_nextval`, because there is no earlier one to compare it with.
     """
 
     value: int
     is_called: bool
     following: int | None = None
     next_commit_at: datetime | None = None
+    may_be_nextval: bool = False
 
 
 def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[int, list[Start]]:
@@ -73,8 +75,9 @@ class _Positions:
             self.starts[file] = [position]
         elif is_set_back or not previous.is_called:
             self.starts[file].append(position)
-        if is_set_back and xid and not self.is_reached:
-            self._set_back.setdefault(xid, []).append((file, position))
+        if (is_set_back or not previous) and xid and not self.is_reached:
+            step = position if is_set_back else replace(position, may_be_nextval=True)
+            self._set_back.setdefault(xid, []).append((file, step))
 
     def forget(self, xids: list[int], *, is_commit: bool) -> None:
         for xid in xids:

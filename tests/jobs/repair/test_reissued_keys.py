@@ -3,6 +3,7 @@
 import pytest
 
 from jobs import services
+from jobs.repair.key_evidence import KeyEvidence
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import base_backups
 from tests.jobs.pitr.recovering import complete_queued
@@ -206,6 +207,17 @@ def test_setval_is_noticed_although_the_next_transaction_used_the_sequence_too(r
     mistake = shop.commit(f"DELETE FROM posts; DELETE FROM users WHERE id = 100; {SET_BACK}; {STRANGER}")
     origin = [f"--at={start}"] if kind == "time" else each(mistake)
     repairs.repair(*origin, "--table=posts", "--skip-conflicts")
+    assert shop.run("SELECT title FROM posts") == ["a"]
+
+
+def test_many_inserts_of_a_mistake_cast_no_doubt_on_keys(repairs, monkeypatch):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100)")
+    shop.store()
+    mistake = shop.commit(
+        "DELETE FROM posts; INSERT INTO users (name) SELECT 'new' FROM generate_series(1, 200)"
+    )
+    monkeypatch.setattr(KeyEvidence, "_add_with_digests", lambda *_: pytest.fail("It read the users again."))
+    repairs.repair(*each(mistake), "--table=posts")
     assert shop.run("SELECT title FROM posts") == ["a"]
 
 
