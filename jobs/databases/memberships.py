@@ -47,6 +47,12 @@ def joinable_owners(session: Session) -> list[str]:
     return [str(name) for (name,) in rows]
 
 
+def current_role(session: Session) -> str:
+    """Return the role that the session acts as, which a login's `role` setting can change."""
+    ((name,),) = read_rows(session, "SELECT current_user::text")
+    return str(name)
+
+
 def inherits_privileges(session: Session) -> bool:
     """Return whether a new membership gives the session's role its privileges without SET ROLE."""
     return bool(read_rows(session, INHERITS))

@@ -12,7 +12,7 @@ from croniter import croniter
 from jobs.catalog.encryption import missing_key_warning
 from jobs.catalog.storages import destination_error
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.memberships import grant_advice, joinable_owners, unjoined_owners
+from jobs.databases.memberships import current_role, grant_advice, joinable_owners, unjoined_owners
 from jobs.databases.metadata_database import own_identity
 from jobs.databases.registration import interactive_session
 from jobs.errors import Conflict
@@ -93,6 +93,7 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         conninfo = conninfo_for(database)
         with interactive_session(conninfo) as conn:
             facts, needs = read_facts(conn), read_needs(conn)
+            role = current_role(conn)
             owners = unjoined_owners(conn)
             joinable = joinable_owners(conn)
     except PoolerDetected:
@@ -116,7 +117,7 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         found += [*standby.findings(facts), *check_programs(facts.major)]
         found += check_needs(needs, facts.major, settings.recovery_settings, database)
         if owners and not facts.in_recovery:
-            found.append(_missing_membership(conninfo.user, owners, joinable))
+            found.append(_missing_membership(role, owners, joinable))
         if storage and missing_key_warning(storage):
             found.append(_missing_key(storage.name))
     return Inspection(sorted(found, key=lambda each: ("stop", "warn", "ok").index(each.level)), facts)

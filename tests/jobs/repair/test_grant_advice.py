@@ -70,6 +70,12 @@ def test_harmful_or_ineffective_grant_is_not_advised(admin, call, roles):
     assert any("is not a member of" in each.title and "sales" in each.title for each in findings)
 
 
+def test_recovery_check_names_the_role_that_the_login_switches_to(admin):
+    admin.execute("CREATE ROLE readers ROLE app; ALTER ROLE app SET role readers; GRANT sales, web TO app")
+    findings = preflight.inspect(Database.objects.get(), PitrSettings(), None).findings
+    assert "The role readers is not a member of app, sales and web" in [each.title for each in findings]
+
+
 def test_recovery_check_has_a_remedy_for_each_owner(admin):
     admin.execute("GRANT pg_execute_server_program TO sales")
     findings = preflight.inspect(Database.objects.get(), PitrSettings(), None).findings
