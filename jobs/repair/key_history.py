@@ -122,7 +122,7 @@ class KeyHistory:
         if key is None:
             return None
         if oid not in self._decided:
-            highest = max((one.value for one in positions if one.key == key.sequence), default=None)
+            highest = _highest_position(positions, key)
             was_truncated = live.table.key in self.truncated
             after = ALL_KEYS if was_truncated else self._lowest_position(session, live, key, highest)
             if after is None or (highest is not None and after >= highest):
@@ -140,10 +140,11 @@ class KeyHistory:
         self, session: Session, live: Description, positions: Iterable[SequencePosition]
     ) -> bool:
         """Return whether the WAL shows that the `reissued` keys were not issued again within the period."""
-        key, end = numbered_key(session, live), self.period_end
+        key = numbered_key(session, live)
+        end = self.period_end
         if end is None or key is None or self._is_replaced(live) or live.table.key in self.truncated:
             return False
-        highest = max((one.value for one in positions if one.key == key.sequence), default=None)
+        highest = _highest_position(positions, key)
         starts = self._starts_of(session, key)
         in_period = [one for one in starts if one.next_commit_at and one.next_commit_at <= end]
         lowest = _lowest_used(in_period, key)
@@ -203,6 +204,10 @@ def went_back(
 def lost_most_rows(missing: int, same: int, different: int) -> bool:
     """Return whether most old rows are gone, and most of those that seem to remain have other values."""
     return missing > same + different and different > same
+
+
+def _highest_position(positions: Iterable[SequencePosition], key: SequenceColumn) -> int | None:
+    return max((one.value for one in positions if one.key == key.sequence), default=None)
 
 
 def _has_key_beyond(session: Session, rows: str, key: SequenceColumn, position: int) -> bool:
