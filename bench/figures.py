@@ -99,8 +99,8 @@ def sizes(result: Result) -> list[str]:
     ]
     return [
         f"The database has {ours['size'] / 1000:.1f} GB of text, numbers, UUIDs, JSON and binary data, in "
-        f"four tables with three indexes each. {_rounds(result)} "
-        "The recovery is `pitr recover-server` to just after the base backup.",
+        f"four tables with three indexes each. {_rounds(result)} A single run does not show how much of a "
+        "difference is noise. The recovery is `pitr recover-server` to just after the base backup.",
         markdown(["Job", "Baseline", "Baseline (s)", "pgbr (s)", "Ratio", f"Ratio {at_small}"], times),
         "These are the peaks in MB. pgbr's memory is that of a new worker, and for the recovery also of the "
         "command. Tools are programs such as `pg_dump`. PostgreSQL servers are not counted.",

@@ -52,11 +52,12 @@ def rendered(found: Sequence[Mapping[str, Any]]) -> str:
     for name, (title, render) in SECTIONS.items():
         if result := by_name.get(name):
             parts += [f"## {title}", *render(result)]
-            caption = f"Measured on {result['at'][:10]} on {_hardware(result)}:"
-            runs.setdefault(caption, []).append(f"- {title} (`{name}`, {result['machine']['load']})")
+            line = f"- {title} (`{name}`, {result['at'][:10]}, {result['machine']['load']})"
+            runs.setdefault(f"Measured on {_hardware(result)}:", []).append(line)
     parts += [
         "## Machines and dates",
-        "Each section is listed with its name for `python -m bench.NAME`, and the load average at its start.",
+        "Each section is listed with its name for `python -m bench.NAME`, its date, and the load average at "
+        "its start.",
     ]
     for caption, lines in runs.items():
         parts += [caption, "\n".join(lines)]

@@ -88,8 +88,7 @@ def test_benchmark_results_replace_only_the_text_between_the_page_markers(tmp_pa
         assert "| 12.00 s | 0.80 (0.70 to 0.90) |" in text
         assert "| only small | 3.00 s | 2.00 (2.00 to 2.00) |  |  |" in text
         assert "3 MB and 30 MB" in text
-        assert f"Measured on {result['at'][:10]} on " in text
-        assert f"(`speed`, {result['machine']['load']})" in text
+        assert f"(`speed`, {result['at'][:10]}, {result['machine']['load']})" in text
 
 
 def test_published_benchmark_page_matches_the_stored_results() -> None:
@@ -100,7 +99,7 @@ def test_published_benchmark_page_matches_the_stored_results() -> None:
     assert {result["bench"] for result in results} <= {bench.name for bench in SUITE}
 
 
-def test_each_machine_and_date_is_stated_once_with_its_benchmarks() -> None:
+def test_each_machine_is_stated_once_with_its_benchmarks_and_their_dates() -> None:
     machine = stored("idle")["machine"]
     runs = [("idle", 1, 3), ("fleet", 1, 96), ("memory", 1, 3), ("scale", 2, 3)]
     results = [
@@ -108,9 +107,10 @@ def test_each_machine_and_date_is_stated_once_with_its_benchmarks() -> None:
         for name, day, cores in runs
     ]
     groups = page.rendered(results).split("Measured on ")[1:]
-    assert [group.split()[0] for group in groups] == ["2026-03-01", "2026-03-01", "2026-03-02"]
-    assert [group.split()[2] for group in groups] == ["96", "3", "3"]
-    assert [group.split("`")[1::2] for group in groups] == [["fleet"], ["idle", "memory"], ["scale"]]
+    assert [group.split()[0] for group in groups] == ["96", "3"]
+    assert [group.split("`")[1::2] for group in groups] == [["fleet"], ["idle", "memory", "scale"]]
+    assert "`memory`, 2026-03-01" in groups[1]
+    assert "`scale`, 2026-03-02" in groups[1]
 
 
 def test_benchmark_page_without_markers_is_refused_and_left_unchanged(tmp_path: Path) -> None:
