@@ -44,8 +44,10 @@ def commands() -> dict[str, str]:
     """Map each file extension or dump format to the page's restore command for it."""
     found = {}
     for ending, told, command in ROW.findall(PAGE.read_text()):
-        kind = next((kind for kind in ("tar", "directory") if f'"{kind}"' in told), ending)
-        found[kind] = command.replace(r"\|", "|")
+        kinds = [kind for kind in ("tar", "directory") if f'"{kind}"' in told]
+        if ending != ".tar":
+            kinds.append(ending)
+        found |= dict.fromkeys(kinds, command.replace(r"\|", "|"))
     return found
 
 
