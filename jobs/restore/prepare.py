@@ -54,6 +54,7 @@ from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.partition_order import partitions_first
 from pgbr.postgres.dumpfiles.archive.select import format_use_list
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.patterns import UPPERCASE_ADVICE
 from pgbr.postgres.introspect.server_roles import inspect_roles
 from pgbr.postgres.introspect.target import TargetFacts, inspect_target
 from pgbr.postgres.restore.client import choose_client
@@ -341,10 +342,7 @@ def write_list_file(toc: Toc | None, preflight: PreflightResult, mode: str, fold
     warnings = preflight.warnings
     chosen = restore_scope(toc, preflight.flags, mode, preflight.facts.assumable)
     if chosen.unmatched:
-        raise JobFailed(
-            f"Nothing in the archive matches {', '.join(chosen.unmatched)}. Put names with uppercase "
-            "letters in double quotes."
-        )
+        raise JobFailed(f"Nothing in the archive matches {', '.join(chosen.unmatched)}. {UPPERCASE_ADVICE}")
     ids, public = chosen.chosen, conflicting_public_entry(chosen.toc, preflight.flags)
     if public and (preflight.plan.via_swap or preflight.facts.has_public):
         ids = tuple(each for each in ids or toc.by_id if each != public.dump_id)

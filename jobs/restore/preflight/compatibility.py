@@ -14,6 +14,7 @@ from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.publications import excluded_tables
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.dumpfiles.patterns import UPPERCASE_ADVICE
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.client import choose_client, needs_sql_script
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -102,8 +103,8 @@ def check_contents(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str)
         yield Finding(
             "stop",
             f"Nothing in the dump matches {format_names(selection.unmatched)}",
-            remedy="Correct the pattern. Put names with uppercase letters in double quotes. If the table "
-            "was already dropped, select an older backup, or an earlier time for a recovery.",
+            remedy=f"Correct the pattern. {UPPERCASE_ADVICE} If the table was already dropped, select an "
+            "older backup, or an earlier time for a recovery.",
         )
     yield from _check_dependencies(selection.missing, facts, mode)
     yield from _check_extensions(selection.toc, facts, flags, mode)

@@ -15,6 +15,9 @@ SPECIAL = frozenset("|*+?()[]{}.^$\\")
 ANY_CHAR, ANY_STRING = "one", "many"
 # PostgreSQL names have at most 63 bytes. A name longer than this limit never matches.
 MAX_NAME_CHARS = 1000
+UPPERCASE_ADVICE = (
+    """Put names with uppercase letters in double quotes. For Orders, type '"Orders"' in a shell."""
+)
 
 
 def to_regexes(pattern: str) -> tuple[str, ...]:

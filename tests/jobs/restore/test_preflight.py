@@ -176,6 +176,7 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({"toc": many(2500)}, "warn", "may succeed on an idle server"),
     ({"flags": {"tables": ["nosuch"]}, "mode": "existing", "facts": FULL}, "stop",
      "Nothing in the dump matches nosuch"),
+    ({"flags": {"tables": ["Items"]}, "mode": "existing", "facts": FULL}, "stop", """type '"Orders"'"""),
     # Space
     ({"free_bytes": 1_000_000, "needed_bytes": 2_500_000_000}, "stop", "needs 2.50 GB, and 1.00 MB is free"),
     ({"free_bytes": 3_000_000_000, "needed_bytes": 1000}, "ok", "the worker: the dump needs 1.00 kB"),
