@@ -143,9 +143,10 @@ def _format_nearby(view: JobView, nearby: Nearby) -> list[str]:
         words = shlex.join([server, "--into", view.database, *ids, *policy_options(repair), "--preview"])
         lines += ["  These unselected transactions ran within seconds, and may be part of the same action:"]
         lines += map(_format_nearby_line, nearby.closest)
-        lines += [
-            f"  Unless they were intended, add them with `{command('repair')} {escape_controls(words)}`."
-        ]
+        if nearby.caution:
+            lines += [f"  {nearby.caution}"]
+        adding = f"{command('repair')} {escape_controls(words)}"
+        lines += [f"  If they belong to the mistake, add them with `{adding}`."]
     if further := [*nearby.looser, *nearby.others[:MAX_UNRELATED]]:
         lines += ["  These ran within seconds too. To add one, repeat `--transaction`."]
         lines += map(_format_nearby_line, further)

@@ -11,6 +11,7 @@ from pgbr.util.text import pluralize
 
 MARGIN_SECONDS = 5
 INCOMPLETE = "There were too many transactions or rows to compare them all, so related ones may be missing."
+NORMAL_USE = "Normal use can also explain them, and reverting that would lose good writes."
 
 
 class Relation(StrEnum):
@@ -83,6 +84,10 @@ class Nearby:
         for line in self.closest:
             ids += line.transactions
         return ids
+
+    @property
+    def caution(self) -> str:
+        return NORMAL_USE if any(line.relation in LOOSE for line in self.closest) else ""
 
     @property
     def looser(self) -> list[NearbyLine]:

@@ -88,6 +88,15 @@ def test_one_click_adds_the_other_transactions_of_a_purge_and_no_unrelated_one(r
     assert shop.run("SELECT sum(seen) FROM team_user") == [50]
 
 
+def test_preview_says_that_a_write_to_an_updated_row_may_be_normal_use(repairs):
+    shop = repairs.start(FORGE)
+    mistake = shop.commit('UPDATE "user" SET is_active = false')
+    shop.run('UPDATE "user" SET is_active = true WHERE id = 7')
+    preview = repairs.repair(*each(mistake), "--preview")
+    for text in (printed(repairs, preview), page_of(repairs, preview)):
+        assert "Normal use can also explain them" in text
+
+
 def test_the_printed_command_adds_the_children_and_grandchildren_of_a_script(repairs):
     shop = repairs.start(SHOP)
     accounts = []
@@ -99,6 +108,7 @@ def test_the_printed_command_adds_the_children_and_grandchildren_of_a_script(rep
     text = printed(repairs, repairs.repair(*each(*accounts), "--keep-column=id", "--preview"))
     assert "--keep-column=id --preview" in text
     assert "deleted 7 rows from items" in text
+    assert "Normal use" not in text
     repairs.repair("--apply", follow(repairs, text, "add them with").id)
     assert shop.run("SELECT id FROM items ORDER BY id") == list(range(1, 94))
 
