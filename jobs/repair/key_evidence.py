@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -20,7 +19,8 @@ from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
 from jobs.queue.job import Job
 from jobs.repair import truncations
-from jobs.repair.key_history import MAX_WAL_BYTES, KeyHistory, Restored
+from jobs.repair.key_history import EARLIER_WAL_BYTES, MAX_WAL_BYTES, KeyHistory, Restored
+from jobs.repair.old_keys import OldKeys, has_rows
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
 from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_file
@@ -92,14 +92,14 @@ class KeyEvidence:
         session = self._lock.require_target_session()
         found = {}
         with read_only_transaction(session):
-            old_keys = sorted(_highest_keys(session, changes), key=lambda one: one.value)
+            old = OldKeys(session, changes)
             if not isinstance(self._order.source, OldState):
-                self.history.old_keys = {one.key: one.value for one in old_keys}
-            positions = [*changes.sequences, *old_keys]
+                self.history.old_keys = {key.sequence: highest for key, highest in old.of_transactions}
+            positions = [*changes.sequences, *old.positions()]
             if not self.has_all_wal:  # These sequences had not gone back when the preview read them.
                 positions += changes.estimated
             for table in _unsettled_tables(session, changes):
-                if reissued := self.history.reissued(session, catalog.describe(session, table), positions):
+                if reissued := self._reissued(session, table, positions, old):
                     found[table] = reissued
                 elif table.key in self.history.truncated:
                     self._warnings.append(EMPTIED.format(qualified_name(table.key)))
@@ -108,6 +108,18 @@ class KeyEvidence:
         changes.warnings.extend(text for text in self._warnings if text not in changes.warnings)
         changes.save()
         return bool(found)
+
+    def _reissued(
+        self, session: Session, table: Table, positions: list[SequencePosition], old: OldKeys
+    ) -> ReissuedKeys | None:
+        """The old rows stand in for a position that the source lacks or may have wrong."""
+        live = catalog.describe(session, table)
+        if reissued := self.history.reissued(session, live, positions):
+            return reissued
+        key = numbered_key(session, live)
+        if key is None or not key.is_plain or self.history.is_position_reliable(key, positions):
+            return None
+        return self.history.reissued(session, live, [*positions, *old.positions_of(table.oid, key)])
 
     def _add_with_digests(self, changes: Changes, found: dict[Table, ReissuedKeys]) -> None:
         """Read these tables as they were at the start, so that their own rows can be recognized."""
@@ -202,7 +214,7 @@ class KeyEvidence:
             if first is None:
                 continue
             # A segment is read from its start, which a run may lack.
-            start = segment_start(max(first.start_lsn, run.start_lsn + size - 1), size)
+            start = segment_start(max(first.start_lsn - EARLIER_WAL_BYTES, run.start_lsn + size - 1), size)
             try:
                 for batch in read_batches(
                     server, run.timeline, start, run.end_lsn, self._order.keys, self._control
@@ -239,13 +251,13 @@ def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
     """Return the tables in which a stranger would matter, unless the changes already guard against that."""
     oids: set[int] = set()
     for index, changed in enumerate(changes.tables):
-        if not _has_rows(rows_file(changes.folder, index, "old")) and not changes.is_set:
+        if not has_rows(rows_file(changes.folder, index, "old")) and not changes.is_set:
             continue
         for table in live_tables(session, changed):
             keys = catalog.references(session, [table])
             oids.update(key.parent.root for key in keys if key.child.root == table.oid)
             oids.update(oid for oid, _ in named_parents(session, table.oid))
-            if changed.is_compared or changes.is_set or _has_rows(rows_file(changes.folder, index, "new")):
+            if changed.is_compared or changes.is_set or has_rows(rows_file(changes.folder, index, "new")):
                 oids.add(table.oid)
     pending = set(oids)
     while pending:
@@ -254,23 +266,3 @@ def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
             oids |= pending
     oids -= {reissued.oid for reissued in changes.reissued}
     return [table for table in queries.tables_by_oid(session, list(oids)) if table.key not in changes.emptied]
-
-
-def _has_rows(path: Path) -> bool:
-    return path.exists() and path.stat().st_size > 0
-
-
-def _highest_keys(session: Session, changes: Changes) -> Iterator[SequencePosition]:
-    """Yield each table's highest old key. setval() acts before the commit, so the source may be behind it."""
-    for index, changed in enumerate(changes.tables):
-        path = rows_file(changes.folder, index, "old")
-        if changed.is_compared or not _has_rows(path):
-            continue
-        names = [column.name for column in changed.columns]
-        for table in live_tables(session, changed):
-            key = numbered_key(session, catalog.describe(session, table))
-            if key and key.is_plain and key.name in names:
-                place = names.index(key.name) + 1
-                with path.open("rb") as lines, suppress(ValueError):
-                    highest = max(int(line.split(b"\t")[place]) for line in lines)
-                    yield SequencePosition(key.sequence, highest, is_called=True)

@@ -31,7 +31,8 @@ from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-MAX_WAL_BYTES = 4 * 2**30  # This much WAL after the source's time is searched for sequences that went back.
+MAX_WAL_BYTES = 4 * 2**30  # This much WAL is searched for sequences that went back.
+EARLIER_WAL_BYTES = 32 * 2**20  # It starts before the source's time, as setval() acts before its commit.
 ALL_KEYS = -(2**63)
 # A restore creates a table's indexes after it has loaded the rows. Unlike pg_class, pg_depend keeps its xmin.
 AGE_OF_INDEXES = """
@@ -136,6 +137,11 @@ class KeyHistory:
             return None
         return self._decided[oid]
 
+    def is_position_reliable(self, key: SequenceColumn, positions: Iterable[SequencePosition]) -> bool:
+        """Return whether the source has a position under this name that no open transaction set."""
+        starts = (self.starts or {}).get(key.filenode, [])
+        return _highest_position(positions, key) is not None and not any(one.was_open for one in starts)
+
     def went_back_after_period(
         self, session: Session, live: Description, positions: Iterable[SequencePosition]
     ) -> bool:
@@ -145,22 +151,28 @@ class KeyHistory:
         if end is None or key is None or self._is_replaced(live) or live.table.key in self.truncated:
             return False
         highest = _highest_position(positions, key)
-        starts = self._starts_of(session, key)
+        starts = self._starts_of(session, live, key)
         in_period = [one for one in starts if one.next_commit_at and one.next_commit_at <= end]
         lowest = _lowest_used(in_period, key)
         return highest is not None and (lowest is None or lowest >= highest)
 
-    def _starts_of(self, session: Session, key: SequenceColumn) -> list[Start]:
+    def _starts_of(self, session: Session, live: Description, key: SequenceColumn) -> list[Start]:
         """Return what the WAL shows of a sequence. Its first file has its OID as its number.
 
         Most forms of ALTER SEQUENCE give it a file with a higher number, and nothing records which one it
-        left. So each file in between counts as its own, unless it belongs to another sequence.
+        left. So each file in between counts as its own, unless it belongs to another sequence. If it is new,
+        as after a change from serial to identity, each older file may be that of its predecessor.
         """
         starts = self.starts or {}
-        found = [*starts.get(key.oid, []), *starts.get(key.filenode, [])]
-        if between := {file for file in starts if key.oid < file < key.filenode}:
+        first_file = starts.get(key.oid, [])
+        is_new = any(one.next_commit_at and not one.is_called for one in first_file)
+        oldest = 0 if is_new and not self._is_replaced(live) else key.oid
+        earlier = list(first_file)
+        if between := {file for file in starts if oldest < file < key.filenode}:
             for file in between - {file for (file,) in session.execute(SEQUENCE_FILES)}:
-                found += [one for one in starts[file] if one.next_commit_at]
+                earlier += [one for one in starts[file] if one.next_commit_at]
+        # The first nextval() after a start is logged, so a file's last start was not used before it was left.
+        found = [one for one in earlier if one.following is not None] + starts.get(key.filenode, [])
         if self.old_keys is None:
             return found
         # A transaction's own inserts move the sequence on from there. Only setval() goes behind an old key.
@@ -172,7 +184,7 @@ class KeyHistory:
     ) -> int | None:
         """Return the lowest position that the sequence may have had since, or None without any evidence."""
         first_file = (self.starts or {}).get(key.oid, [])
-        logged = _lowest_used(self._starts_of(session, key), key)
+        logged = _lowest_used(self._starts_of(session, live, key), key)
         if self._is_replaced(live):
             if self.restored is Restored.DIVERGED:
                 return ALL_KEYS

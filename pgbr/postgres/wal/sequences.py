@@ -10,6 +10,7 @@ import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import NamedTuple
 
 from pgbr.postgres.wal import control_records as control
 from pgbr.postgres.wal.walker import Batch, parsing
@@ -25,6 +26,7 @@ class Start:
 
     `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
     The first record of a file `may_be_nextval`, because there is no earlier one to compare it with.
+    `was_open` says that its transaction was still open at the time that the search asks for.
     """
 
     value: int
@@ -32,6 +34,7 @@ class Start:
     following: int | None = None
     next_commit_at: datetime | None = None
     may_be_nextval: bool = False
+    was_open: bool = False
 
 
 def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[int, list[Start]]:
@@ -55,13 +58,22 @@ def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[
     return positions.starts
 
 
+class _Step(NamedTuple):
+    """A record with which an open transaction may have set a sequence back."""
+
+    file: int
+    position: Start
+    may_be_nextval: bool
+
+
 class _Positions:
     def __init__(self) -> None:
         self.starts: dict[int, list[Start]] = {}
         self.is_reached = False
         self.undated: list[Start] = []
         self._latest: dict[int, Start] = {}
-        self._set_back: dict[int, list[tuple[int, Start]]] = {}  # by open transaction, with their files
+        self._set_back: dict[int, list[_Step]] = {}  # by open transaction
+        self._without_xid: dict[int, _Step] = {}  # by file
 
     def add(self, file: int, xid: int, position: Start) -> None:
         previous = self._latest.get(file)
@@ -75,9 +87,17 @@ class _Positions:
             self.starts[file] = [position]
         elif is_set_back or not previous.is_called:
             self.starts[file].append(position)
-        if (is_set_back or not previous) and xid and not self.is_reached:
-            step = position if is_set_back else replace(position, may_be_nextval=True)
-            self._set_back.setdefault(xid, []).append((file, step))
+        if not self.is_reached:
+            is_step = is_set_back or not previous
+            self._assign(file, xid, _Step(file, position, not is_set_back) if is_step else None)
+
+    def _assign(self, file: int, xid: int, step: _Step | None) -> None:
+        """In a savepoint that has not written yet, a record has no XID. It then gets that of the next one."""
+        earlier = self._without_xid.pop(file, None)
+        if xid and (steps := [one for one in (earlier, step) if one]):
+            self._set_back.setdefault(xid, []).extend(steps)
+        elif step:
+            self._without_xid[file] = step
 
     def forget(self, xids: list[int], *, is_commit: bool) -> None:
         for xid in xids:
@@ -88,7 +108,9 @@ class _Positions:
     def commit(self, time: datetime) -> None:
         self.is_reached = True
         for steps in self._set_back.values():
-            for file, position in steps:
+            for file, logged, may_be_nextval in steps:
+                position = replace(logged, may_be_nextval=True) if may_be_nextval else logged
+                position.was_open = True
                 self.starts[file].append(position)
                 self.undated.append(position)
         self._set_back.clear()

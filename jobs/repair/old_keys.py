@@ -1,0 +1,97 @@
+"""The highest keys in a repair's old rows, which show how far their sequences had come."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from jobs.repair.rows import catalog
+from jobs.repair.rows.changes import Changes, rows_file
+from jobs.repair.rows.fit import live_tables
+from jobs.repair.rows.key_columns import SequenceColumn, numbered_key
+from jobs.repair.rows.strangers import named_parents
+from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.target_server.sessions import Session
+
+INTEGER = re.compile(rb"\A(-?[0-9]{1,19})\Z")
+LAST_NUMBER = re.compile(rb"([0-9]{1,19})[^0-9]*\Z")  # as in `SequenceColumn.number`
+
+
+class _Holder(NamedTuple):
+    """The column `name` of the changed table with `number`, which has values of the table `parent`.
+
+    Without a `parent_column`, it refers to the parent's ID only by its name.
+    """
+
+    number: int
+    name: str
+    parent: int
+    parent_column: str | None
+
+
+@dataclass
+class OldKeys:
+    session: Session
+    changes: Changes
+
+    @cached_property
+    def of_transactions(self) -> list[tuple[SequenceColumn, int]]:
+        """Each table's highest old key, in ascending order. After a setval(), the source is behind it."""
+        found = []
+        for index, changed in enumerate(self.changes.tables):
+            if changed.is_compared or not has_rows(rows_file(self.changes.folder, index, "old")):
+                continue
+            for table in live_tables(self.session, changed):
+                key = numbered_key(self.session, catalog.describe(self.session, table))
+                if key and (highest := self._highest(index, key.name, key)) is not None:
+                    found.append((key, highest))
+        return sorted(found, key=lambda one: one[1])
+
+    def positions(self) -> Iterator[SequencePosition]:
+        """Yield the keys `of_transactions` that are plain. Digits in other keys can be a hash or a year."""
+        for key, highest in self.of_transactions:
+            if key.is_plain:
+                yield SequencePosition(key.sequence, highest, is_called=True)
+
+    def positions_of(self, oid: int, key: SequenceColumn) -> Iterator[SequencePosition]:
+        """Yield the highest values of a table's plain key that old rows have or refer to."""
+        for holder in self._holders:
+            if holder.parent != oid or holder.parent_column not in (key.name, None):
+                continue
+            if (highest := self._highest(holder.number, holder.name, key)) is not None:
+                yield SequencePosition(key.sequence, highest, is_called=True)
+
+    @cached_property
+    def _holders(self) -> set[_Holder]:
+        found = set()
+        for index, changed in enumerate(self.changes.tables):
+            for table in live_tables(self.session, changed):
+                for column in changed.columns:
+                    found.add(_Holder(index, column.name, table.oid, column.name))
+                for parent, name in named_parents(self.session, table.oid):
+                    found.add(_Holder(index, name, parent, None))
+                for link in catalog.references(self.session, [table]):
+                    if link.child.root == table.oid:
+                        for name, other in zip(link.child.columns, link.parent.columns, strict=True):
+                            found.add(_Holder(index, name, link.parent.root, other))
+        return found
+
+    def _highest(self, index: int, name: str, key: SequenceColumn) -> int | None:
+        """Return the highest number in a column of a changed table's old rows, if there is any."""
+        path = rows_file(self.changes.folder, index, "old")
+        names = [column.name for column in self.changes.tables[index].columns]
+        if name not in names or not has_rows(path):
+            return None
+        place = names.index(name) + 1
+        pattern = INTEGER if key.is_plain else LAST_NUMBER
+        with path.open("rb") as lines:
+            matches = (pattern.search(line.removesuffix(b"\n").split(b"\t")[place]) for line in lines)
+            return max((int(match[1]) for match in matches if match), default=None)
+
+
+def has_rows(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > 0
