@@ -157,27 +157,32 @@ class KeyHistory:
         return highest is not None and (lowest is None or lowest >= highest)
 
     def _starts_of(self, session: Session, live: Description, key: SequenceColumn) -> list[Start]:
-        """Return what the WAL shows of a sequence. Its first file has its OID as its number.
+        """Return the positions from which the WAL shows that a sequence may have gone on."""
+        # The first nextval() after a start is logged, so a file's last start was not used before it was left.
+        found = [one for one in self._earlier_starts(session, live, key) if one.following is not None]
+        found += (self.starts or {}).get(key.filenode, [])
+        if self.old_keys is None:
+            return found
+        # A transaction's own inserts move the sequence on from there. Only setval() goes behind an old key.
+        old_key = self.old_keys.get(key.sequence, ALL_KEYS)
+        return [one for one in found if not one.may_be_nextval or one.value < old_key]
+
+    def _earlier_starts(self, session: Session, live: Description, key: SequenceColumn) -> list[Start]:
+        """Return the starts in the files that a sequence may have left. The first has its OID as its number.
 
         Most forms of ALTER SEQUENCE give it a file with a higher number, and nothing records which one it
         left. So each file in between counts as its own, unless it belongs to another sequence. If it is new,
         as after a change from serial to identity, each older file may be that of its predecessor.
         """
         starts = self.starts or {}
-        first_file = starts.get(key.oid, [])
-        is_new = any(one.next_commit_at and not one.is_called for one in first_file)
-        oldest = 0 if is_new and not self._is_replaced(live) else key.oid
-        earlier = list(first_file)
+        found = list(starts.get(key.oid, []))
+        oldest = key.oid
+        if _was_created_since(found) and not self._is_replaced(live):
+            oldest = 0
         if between := {file for file in starts if oldest < file < key.filenode}:
             for file in between - {file for (file,) in session.execute(SEQUENCE_FILES)}:
-                earlier += [one for one in starts[file] if one.next_commit_at]
-        # The first nextval() after a start is logged, so a file's last start was not used before it was left.
-        found = [one for one in earlier if one.following is not None] + starts.get(key.filenode, [])
-        if self.old_keys is None:
-            return found
-        # A transaction's own inserts move the sequence on from there. Only setval() goes behind an old key.
-        old_key = self.old_keys.get(key.sequence, ALL_KEYS)
-        return [one for one in found if not one.may_be_nextval or one.value < old_key]
+                found += [one for one in starts[file] if one.next_commit_at]
+        return found
 
     def _lowest_position(
         self, session: Session, live: Description, key: SequenceColumn, highest: int | None
@@ -220,6 +225,10 @@ def lost_most_rows(missing: int, same: int, different: int) -> bool:
 
 def _highest_position(positions: Iterable[SequencePosition], key: SequenceColumn) -> int | None:
     return max((one.value for one in positions if one.key == key.sequence), default=None)
+
+
+def _was_created_since(first_file: Iterable[Start]) -> bool:
+    return any(one.next_commit_at and not one.is_called for one in first_file)
 
 
 def _has_key_beyond(session: Session, rows: str, key: SequenceColumn, position: int) -> bool:
