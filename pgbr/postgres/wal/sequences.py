@@ -26,7 +26,7 @@ class Start:
 
     `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
     The first record of a file `may_be_nextval`, because there is no earlier one to compare it with.
-    `was_open` says that its transaction was still open at the time that the search asks for.
+    `was_open` says that its transaction was still open at the time `since` of `starts_since`.
     """
 
     value: int
