@@ -117,7 +117,7 @@ class KeyEvidence:
         if reissued := self.history.reissued(session, live, positions):
             return reissued
         key = numbered_key(session, live)
-        if key is None or not key.is_plain or self.history.is_position_reliable(key, positions):
+        if key is None or self.history.is_position_reliable(key, positions):
             return None
         return self.history.reissued(session, live, [*positions, *old.positions_of(table.oid, key)])
 

@@ -58,7 +58,7 @@ class OldKeys:
                 yield SequencePosition(key.sequence, highest, is_called=True)
 
     def positions_of(self, oid: int, key: SequenceColumn) -> Iterator[SequencePosition]:
-        """Yield the highest values of a table's plain key that old rows have or refer to."""
+        """Yield the highest values of a table's key that old rows have or refer to."""
         for holder in self._holders:
             if holder.parent != oid or holder.parent_column not in (key.name, None):
                 continue

@@ -7,7 +7,7 @@ from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
-from tests.jobs.repair.test_migrated_sequences import POSTS, TITLES
+from tests.jobs.repair.test_migrated_sequences import POSTS, TITLES, WITH_TEXT_KEYS
 from tests.jobs.repair.test_reissued_keys import SET_BACK, SITE, STRANGER
 
 pytestmark = pytest.mark.slow
@@ -42,12 +42,7 @@ def test_stranger_gets_no_post_after_a_setval_in_a_savepoint(repairs, idle_seque
 
 
 def test_stranger_with_a_text_key_gets_no_post(repairs, idle_sequence):
-    shop = repairs.start("""
-        CREATE SEQUENCE users_id_seq;
-        CREATE TABLE users (id text PRIMARY KEY DEFAULT 'U-' || nextval('users_id_seq'), name text);
-        CREATE TABLE posts (title text PRIMARY KEY, user_id text REFERENCES users);
-        INSERT INTO users (name) SELECT md5(n::text) FROM generate_series(1, 100) n;
-        INSERT INTO posts VALUES ('a', 'U-99'), ('b', 'U-100')""")
+    shop = repairs.start(WITH_TEXT_KEYS)
     mistake = shop.commit(f"""DELETE FROM posts; DELETE FROM users WHERE id = 'U-100';
         SELECT setval('users_id_seq', 99); {STRANGER}""")
     repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
