@@ -19,8 +19,8 @@ from pgbr.postgres.servers.free_port import free_port
 from pgbr.postgres.servers.os_user import server_account
 from pgbr.postgres.servers.server_tools import ServerTools
 from tests import servers
+from tests.debian_builds import UNPACKED
 
-UNPACKED = servers.CHECKOUT / "var" / "debian-postgresql"
 PARTS = ("usr/lib/postgresql/{major}", "usr/share/postgresql", "usr/share/locale/de")
 
 

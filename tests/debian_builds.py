@@ -1,7 +1,8 @@
-"""PostgreSQL releases that conda-forge lacks, from newer Debian suites. Only the `all` tier uses them.
+"""PostgreSQL releases that conda-forge lacks, from Debian.
 
-The packages are unpacked with their own C library, and patchelf points each program at it. Nothing is
-installed, and apt's own lists are left alone. A package can leave a suite at any time, so CI uses none.
+Every merge tests the current package of this machine's suite, which `.ci/run` unpacks. Only the `all` tier
+uses newer suites, because a package can leave them at any time. Their packages are unpacked with their own C
+library, and patchelf points each program at it. Nothing is installed, and apt's own lists are left alone.
 
     python -m tests.debian_builds    # unpack every build, and print the directory of its programs
 """
@@ -19,28 +20,46 @@ import pytest
 # The suites for each major version. The libraries come from the first, and PostgreSQL from the last.
 SUITES = {
     17: ("trixie",),  # conda-forge's 17.10 takes wrong incrementals.
+    18: ("sid",),
     19: ("sid", "experimental"),
 }
 ONLY_FROM_DEBIAN = (19,)
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+UNPACKED = Path(__file__).resolve().parent.parent / "var" / "debian-postgresql"
+
+
+def current_majors() -> list[int]:
+    """Return the major version of the package that `.ci/run` has unpacked, if it has."""
+    return [int(path.name) for path in UNPACKED.glob("usr/lib/postgresql/*")]
+
+
+def available_majors() -> set[int]:
+    return {*current_majors(), *SUITES}
 
 
 def programs(major: int, cache: Path) -> Path:
     """Return the directory of a version's programs, or skip the test if this machine cannot unpack them."""
     root = cache / "debian" / str(major)
     if not (root / "complete").exists():
-        if not (shutil.which("apt-get") and shutil.which("patchelf")):
+        is_current = major in current_majors()
+        if not is_current and not (shutil.which("apt-get") and shutil.which("patchelf")):
             pytest.skip(f"Debian's PostgreSQL {major} needs apt-get and patchelf")
         root.parent.mkdir(parents=True, exist_ok=True)
         with root.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not (root / "complete").exists():
-                _unpack(major, root)
+                shutil.rmtree(root, ignore_errors=True)
+                if is_current:  # The server's account may be unable to read the checkout.
+                    shutil.copytree(UNPACKED, root, symlinks=True)
+                else:
+                    _unpack(major, root)
+                # LLVM is not unpacked. Without this module, the server does not try to compile queries.
+                (root / "usr/lib/postgresql" / str(major) / "lib/llvmjit.so").unlink(missing_ok=True)
+                (root / "complete").touch()
     return root / "usr/lib/postgresql" / str(major) / "bin"
 
 
 def _unpack(major: int, root: Path) -> None:
-    shutil.rmtree(root, ignore_errors=True)
     with tempfile.TemporaryDirectory() as folder:
         for package in _download(major, Path(folder)):
             _run("dpkg-deb", "-x", package, root)
@@ -48,9 +67,6 @@ def _unpack(major: int, root: Path) -> None:
     for program in (root / "usr/lib/postgresql" / str(major) / "bin").iterdir():
         # Unlike a RUNPATH, the RPATH also applies to the libraries of libraries and of extensions.
         _run("patchelf", "--set-interpreter", loader, "--force-rpath", "--set-rpath", loader.parent, program)
-    # LLVM is not unpacked. Without this module, the server does not try to compile queries.
-    (root / "usr/lib/postgresql" / str(major) / "lib/llvmjit.so").unlink(missing_ok=True)
-    (root / "complete").touch()
 
 
 def _download(major: int, folder: Path) -> list[Path]:
@@ -92,5 +108,5 @@ def _run(*command: str | Path, cwd: Path | None = None) -> str:
 if __name__ == "__main__":
     from tests.servers import cache
 
-    for version in SUITES:
+    for version in sorted(available_majors()):
         print(programs(version, cache()))

@@ -63,6 +63,9 @@ def _start() -> None:
     HOME.chmod(0o755)
     # Every PGBR_HOME of this run uses the cached build and does not download its own.
     os.environ["PGBR_PG_BIN"] = str(conda.ensure(servers.cache(), "postgresql", server.NEW_MAJOR).bin)
+    if servers.TEST_NEWEST:
+        for major in sorted(servers.FROM_DEBIAN.intersection(servers.MAJORS)):
+            os.environ["PGBR_PG_BIN"] += f",{servers.toolset(major).bin}"
     if servers.TEST_MAJOR:
         os.environ["PGBR_PG_BIN"] += f",{servers.toolset(servers.TEST_MAJOR).bin}"
     server.SETTINGS["max_connections"] = "300"  # enough for twenty workers alongside other tests

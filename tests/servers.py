@@ -37,6 +37,9 @@ MAJORS = tuple(major for major in SUPPORTED if major not in debian_builds.ONLY_F
 # With TEST_MAJOR=19, a test that asks for one of `REPLACEABLE` gets that version. See tests/README.md.
 TEST_MAJOR = int(os.environ.get("TEST_MAJOR") or 0)
 REPLACEABLE = (16, 17, 18)
+# With TEST_NEWEST=1, servers and workers get Debian's builds, which are usually newer than conda-forge's.
+TEST_NEWEST = bool(os.environ.get("TEST_NEWEST"))
+FROM_DEBIAN = debian_builds.available_majors() if TEST_NEWEST else set(debian_builds.ONLY_FROM_DEBIAN)
 # pgbr supports these only as sources, and never installs them.
 OLD_MAJORS = (12, 13)
 SUPERUSER = "postgres"
@@ -139,7 +142,7 @@ def toolset(major: int, *, from_debian: bool = False) -> binaries.Toolset:
         major = TEST_MAJOR
     if major in OLD_MAJORS:
         return _old_toolset(major)
-    if from_debian or major in debian_builds.ONLY_FROM_DEBIAN:
+    if from_debian or major in FROM_DEBIAN:
         return binaries.probe_toolset(debian_builds.programs(major, cache()))
     return binaries.install_toolset(major, cache())
 

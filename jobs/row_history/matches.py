@@ -8,6 +8,8 @@ from datetime import datetime
 from functools import reduce
 from itertools import chain
 
+from jobs.repair.decoding.composites import may_differ_in_version
+from jobs.repair.decoding.decoder import Codec
 from jobs.row_history.layouts import Row, Unread, Value
 from jobs.row_history.matching import RowTest, both, either
 from jobs.row_history.query import HistoryQuery
@@ -71,8 +73,20 @@ class Change:
             return None
         old, new = self.datum(self.old, name), self.datum(self.new, name)
         if isinstance(old, bytes) and isinstance(new, bytes) and self.new.is_variable(name):
-            return not same_content(old, new)
+            return _values_differ(self.new.layout.fields[name].codec, old, new)
         return True
+
+
+def _values_differ(codec: Codec | None, old: bytes, new: bytes) -> bool | None:
+    """Compare two datums of variable length. Return None if that needs a type that cannot be printed."""
+    if same_content(old, new):
+        return False
+    if not may_differ_in_version(old, new):
+        return True
+    texts = codec.texts([old, new]) if codec else {}
+    if old in texts and new in texts:
+        return texts[old] != texts[new]
+    return None
 
 
 @dataclass(slots=True)

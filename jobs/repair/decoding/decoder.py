@@ -7,7 +7,6 @@ bytes can crash the server, so it must never be the user's.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -16,6 +15,7 @@ import psycopg
 from psycopg import sql
 
 from jobs.pitr.recovery.reading import roll_back_prepared
+from jobs.repair.decoding import composites
 from jobs.repair.decoding.catalog import COMPOSITES, Catalog, ValueType
 from jobs.repair.rows.changes import TEXT_SETTINGS
 from jobs.repair.selections.row_filter import column_condition
@@ -63,8 +63,6 @@ CREATE TYPE {name} AS (value {type});
 CREATE FUNCTION {name}_in(bytea) RETURNS {name} STRICT LANGUAGE internal AS 'byteasend';
 CREATE FUNCTION {name}_out({name}) RETURNS bytea STRICT LANGUAGE internal AS 'byteasend'
 """
-# The type's modifier and OID, the number of fields, the flags, and the size of this header with its length.
-HEADER = struct.Struct("=iI6xHHBx")
 VALUES = """(
     SELECT place - 1 AS place, ({name}_in(%(header)b || datum)).value
     FROM unnest(%(datums)b::bytea[]) WITH ORDINALITY AS given (datum, place) OFFSET 0
@@ -101,7 +99,7 @@ class Codec:
 
     def datum(self, text: str) -> bytes:
         ((wrapped,),) = self.session.execute(f"SELECT {self.name}_out(ROW(%s)::{self.name})", [text])
-        return bytes(wrapped[HEADER.size :])
+        return bytes(wrapped[len(self.header) :])
 
     def prepare(self, conditions: Sequence[Condition]) -> str:
         """Return SQL for `passing` that tests all conditions on a column, as a repair does."""
@@ -143,6 +141,7 @@ class Decoder:
         self._session, self._live = session, live
         self._codecs: dict[ValueType, Codec | None] = {}
         roll_back_prepared(session)
+        composites.accept_values(session)
         session.execute(sql.SQL(SETUP).format(enums=[enum for _, enum, _, _ in live.labels]))
         for name in ("TimeZone", "DateStyle"):
             session.execute("SELECT set_config(%s, %s, false)", [name, live.settings[name]])
@@ -184,7 +183,7 @@ class Decoder:
         ((type_name, category, collation),) = self._session.execute(DESCRIBE, [value_type.collation, oid])
         load_libraries(self._session, [oid])
         self._session.execute(WRAP.format(name=name, type=f"{type_name} {collation}"))
-        header = HEADER.pack(-1, self._oid_of(name), 1, 0x02, HEADER.size + 4)
+        header = composites.as_composite(self._oid_of(name), composites.ROW_OF_ONE_VALUE)
         is_text, lacks_collation = category == "S", bool(value_type.collation and not collation)
         return Codec(self._session, name, header, type_name, is_text, lacks_collation)
 

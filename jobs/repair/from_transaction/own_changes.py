@@ -16,6 +16,7 @@ from pathlib import Path
 from psycopg import sql
 
 from jobs.pitr.recovery.route_records import find_start
+from jobs.repair.decoding import composites
 from jobs.repair.from_transaction import copying, versions
 from jobs.repair.from_transaction.logged_rows import Layout, LoggedRows
 from jobs.repair.rows.changes import ChangedColumn, Side, TableChanges
@@ -80,7 +81,6 @@ SELECT FROM pg_attribute a JOIN pg_attribute leaf USING (attname) JOIN parts ON 
 WHERE root = %s AND a.attnum = %s AND leaf.attrelid = %s AND new_lsn IS NULL
 AND (a.atthasdef OR a.attnotnull) AND NOT leaf.atthasmissing LIMIT 1
 """
-ROW_WITHOUT_COLUMNS = bytes([0, 0, 0, 0, 24, 0])  # 24 is the size of its header.
 
 
 def find_parts(session: Session, files: Collection[str], mixed: Collection[int]) -> set[int]:
@@ -128,7 +128,7 @@ def add_later_columns(session: Session, table: TableChanges, relation: int, old:
         _refuse_own_column(session, table, column)
         _refuse_later_default(session, table, column, relation)
     ((_, _, row_type),) = session.execute(LAYOUT, [relation])
-    content = versions.COMPOSITE_HEADER.pack(-1, row_type) + ROW_WITHOUT_COLUMNS
+    content = composites.as_composite(row_type, composites.ROW_WITHOUT_COLUMNS)
     only_added = TableChanges(table.key, added, oid=table.oid)
     copying.copy_rows(session, COPY_ONE_ROW.format(content=content.hex()), only_added, relation, spool)
     ending = spool.read_bytes()

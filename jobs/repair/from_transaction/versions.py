@@ -7,12 +7,12 @@ composite value is stored like a row, so `as_row`, which returns its argument un
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from psycopg import sql
 
+from jobs.repair.decoding import composites
 from jobs.repair.from_transaction.logged_rows import Layout, LoggedRows
 from pgbr.postgres.client.connection.session import Session
 
@@ -23,10 +23,10 @@ CREATE UNLOGGED TABLE versions (lsn bigint, is_new bool, relation bigint, conten
 ALTER TABLE versions ALTER content SET STORAGE EXTERNAL
 """
 COPY_WANTED = "COPY (SELECT DISTINCT lsn, is_new::int FROM wanted ORDER BY 1, 2) TO {path}"
-COMPOSITE_HEADER = struct.Struct("=iI6x")  # The type's modifier and OID, and an unused position.
 
 
 def create_tables(session: Session) -> None:
+    composites.accept_values(session)
     session.execute(TABLES)
 
 
@@ -39,7 +39,7 @@ def load(
         copy.set_types(["int8", "bool", "int8", "bytea"])
         for lsn, is_new, file, row in wal.read(start_lsn, _wanted_in(spool), layouts):
             layout = layouts[file]
-            copy.write_row((lsn, is_new, layout.relation, COMPOSITE_HEADER.pack(-1, layout.row_type) + row))
+            copy.write_row((lsn, is_new, layout.relation, composites.as_composite(layout.row_type, row)))
     session.execute("ANALYZE wanted, versions (lsn, is_new, relation)")
 
 

@@ -23,8 +23,8 @@ RESHAPE = """
 UPDATE pg_attribute SET attlen = %s, attalign = %s, attbyval = false
 WHERE attrelid = %s::regclass AND attnum = %s
 """
-# A row's number of columns is in the 11 bits after its `COMPOSITE_HEADER`. OFFSET keeps the function from
-# running for each column.
+# A row's number of columns is in the 11 bits after its `composites.TYPE_HEADER`. OFFSET keeps the function
+# from running for each column.
 COPY_ROWS = """
 COPY (
     SELECT w.number{values} FROM wanted w JOIN versions v USING (lsn, is_new), LATERAL (
