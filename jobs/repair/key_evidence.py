@@ -19,19 +19,21 @@ from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
 from jobs.queue.job import Job
 from jobs.repair import truncations
+from jobs.repair.issued_keys import highest_issued, overtaken_after
 from jobs.repair.key_history import EARLIER_WAL_BYTES, MAX_WAL_BYTES, KeyHistory, Restored
 from jobs.repair.old_keys import OldKeys, has_rows
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
+from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_file
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.fit import live_tables
-from jobs.repair.rows.key_columns import numbered_key
+from jobs.repair.rows.key_columns import SequenceColumn, numbered_key, sequence_columns
 from jobs.repair.rows.strangers import key_references, named_parents
 from jobs.repair.selections.selection import RepairSelection
 from jobs.repair.source import OldState, Period, State
 from jobs.repair.source_reader import SourceReader, recover_states
-from jobs.restore.tables import queries
+from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.lock import TargetLock
@@ -117,9 +119,49 @@ class KeyEvidence:
         if reissued := self.history.reissued(session, live, positions):
             return reissued
         key = numbered_key(session, live)
-        if key is None or self.history.is_position_reliable(key, positions):
+        if key is None:
             return None
-        return self.history.reissued(session, live, [*positions, *old.positions_of(table.oid, key)])
+        if not self.history.is_position_reliable(key, positions):
+            reissued = self.history.reissued(session, live, [*positions, *old.positions_of(table.oid, key)])
+        return reissued or self._overtaken(session, live, key, old)
+
+    def _overtaken(
+        self, session: Session, live: Description, key: SequenceColumn, old: OldKeys
+    ) -> ReissuedKeys | None:
+        """Return the keys in doubt if the sequence has reached a manual key of an old row."""
+        now = sequences.last_issued(session, key.sequence)
+        if now is None:
+            return None
+        source = None
+        if key.sequence not in [position.key for position in old.changes.estimated]:
+            source = _last_issued_in_source(old.changes, key)
+        starts = None if self.history.starts is None else self.history.starts.get(key.filenode, [])
+        after = overtaken_after(session, live, key, old, source=source, now=now, starts=starts)
+        return None if after is None else self.history.doubt(session, live, key, after)
+
+    def with_issued_numbers(self, changes: Changes) -> Changes:
+        """Return the changes with what is known now of the numbers that their sequences had issued."""
+        starts = self.history.starts
+        if starts is not None and not self.has_all_wal:
+            return changes
+        positions = {position.key: position for position in changes.sequences}
+        issued = []
+        with read_only_transaction(self._lock.require_target_session()) as session:
+            for live, key in _ascending_sequences(session, changes):
+                source = _last_issued_in_source(changes, key)
+                highest = highest_issued(key, source, (starts or {}).get(key.filenode, []))
+                if highest is None:
+                    continue
+                # The WAL has a position that is ahead. If the sequence never went back, its own is closer.
+                if (
+                    starts
+                    and highest == source
+                    and not self.history.may_have_gone_back(session, live, key, source)
+                ):
+                    highest = min(source, sequences.last_issued(session, key.sequence) or source)
+                    positions[key.sequence] = SequencePosition(key.sequence, highest, is_called=True)
+                issued.append(SequencePosition(key.sequence, highest, is_called=True))
+        return replace(changes, sequences=list(positions.values()), issued=issued)
 
     def _add_with_digests(self, changes: Changes, found: dict[Table, ReissuedKeys]) -> None:
         """Read these tables as they were at the start, so that their own rows can be recognized."""
@@ -245,6 +287,18 @@ def _identify(session: Session) -> Identifiers:
     with read_only_transaction(session):
         ((oid,),) = session.execute("SELECT oid FROM pg_database WHERE datname = current_database()")
         return Identifiers(system_identifier(session), oid)
+
+
+def _last_issued_in_source(changes: Changes, key: SequenceColumn) -> int | None:
+    return next((one.last_issued for one in changes.sequences if one.key == key.sequence), None)
+
+
+def _ascending_sequences(session: Session, changes: Changes) -> Iterator[tuple[Description, SequenceColumn]]:
+    for changed in changes.tables:
+        for table in live_tables(session, changed):
+            for key in sequence_columns(session, table.oid):
+                if key.increment > 0:
+                    yield catalog.describe(session, table), key
 
 
 def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:

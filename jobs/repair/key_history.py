@@ -27,7 +27,7 @@ from jobs.restore.tables import sequences
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
-from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
+from pgbr.postgres.wal.sequences import Start
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
@@ -137,6 +137,22 @@ class KeyHistory:
             return None
         return self._decided[oid]
 
+    def doubt(
+        self, session: Session, live: Description, key: SequenceColumn, after: int
+    ) -> ReissuedKeys | None:
+        """Record that the keys `after` a position are in doubt, unless their numbers are meant to repeat."""
+        if _restarts_on_purpose(session, live, key):
+            return None
+        return self._decided.setdefault(
+            live.table.oid, ReissuedKeys(live.table.oid, after, was_truncated=False)
+        )
+
+    def may_have_gone_back(
+        self, session: Session, live: Description, key: SequenceColumn, position: int
+    ) -> bool:
+        lowest = self._lowest_position(session, live, key, position)
+        return self._is_replaced(live) or lowest is not None
+
     def is_position_reliable(self, key: SequenceColumn, positions: Iterable[SequencePosition]) -> bool:
         """Return whether the source has a position under this name that no open transaction set."""
         starts = (self.starts or {}).get(key.filenode, [])
@@ -202,7 +218,7 @@ class KeyHistory:
         if any(is_advanced_by(statement, key.sequence) for statement in self.advised):
             return ALL_KEYS
         # A recovered sequence has the position that was last logged, which is ahead.
-        margin = 0 if self.starts is None else (LOGGED_AHEAD + key.cache) * key.increment
+        margin = 0 if self.starts is None else key.margin
         for now in sequences.current_positions(session, [SequencePosition(key.sequence, highest, True)]):
             if now.value < highest - margin:
                 self._merely_behind[live.table.oid] = now.value
@@ -248,7 +264,7 @@ def _lowest_used(starts: Sequence[Start], key: SequenceColumn) -> int | None:
     """A restore creates a sequence and then sets it, so a start that issued no number does not count."""
     positions = []
     for start in starts:
-        after_nextval = start.value + (LOGGED_AHEAD + key.cache - 1) * key.increment
+        after_nextval = start.value + key.margin - key.increment
         if start.is_called:
             positions.append(start.value)
         elif start.following in (None, after_nextval):

@@ -1,4 +1,4 @@
-"""The highest keys in a repair's old rows, which show how far their sequences had come."""
+"""The keys in a repair's old rows, which show how far their sequences had come."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from jobs.repair.rows import catalog
-from jobs.repair.rows.changes import Changes, rows_file
+from jobs.repair.rows.changes import Changes, Side, rows_file
 from jobs.repair.rows.fit import live_tables
 from jobs.repair.rows.key_columns import SequenceColumn, numbered_key
 from jobs.repair.rows.strangers import named_parents
@@ -59,11 +59,27 @@ class OldKeys:
 
     def positions_of(self, oid: int, key: SequenceColumn) -> Iterator[SequencePosition]:
         """Yield the highest values of a table's key that old rows have or refer to."""
-        for holder in self._holders:
-            if holder.parent != oid or holder.parent_column not in (key.name, None):
-                continue
+        for holder in self._holders_of(oid, key):
             if (highest := self._highest(holder.number, holder.name, key)) is not None:
                 yield SequencePosition(key.sequence, highest, is_called=True)
+
+    def numbers_of(self, oid: int, key: SequenceColumn, among: range) -> set[int]:
+        """Return the values of a table's key within a range that old rows have or refer to."""
+        found: set[int] = set()
+        for holder in self._holders_of(oid, key) if among else ():
+            found.update(one for one in self._numbers(holder.number, holder.name, key) if one in among)
+        return found
+
+    def deleted_among(self, oid: int, key: SequenceColumn, numbers: set[int]) -> set[int]:
+        """Return those values of a table's key that the transactions deleted, and did not insert again."""
+        for index, changed in enumerate(self.changes.tables):
+            if changed.oid == oid:
+                old = numbers.intersection(self._numbers(index, key.name, key))
+                return old.difference(self._numbers(index, key.name, key, "new"))
+        return set()
+
+    def _holders_of(self, oid: int, key: SequenceColumn) -> list[_Holder]:
+        return [one for one in self._holders if one.parent == oid and one.parent_column in (key.name, None)]
 
     @cached_property
     def _holders(self) -> set[_Holder]:
@@ -82,15 +98,19 @@ class OldKeys:
 
     def _highest(self, index: int, name: str, key: SequenceColumn) -> int | None:
         """Return the highest number in a column of a changed table's old rows, if there is any."""
-        path = rows_file(self.changes.folder, index, "old")
+        return max(self._numbers(index, name, key), default=None)
+
+    def _numbers(self, index: int, name: str, key: SequenceColumn, side: Side = "old") -> Iterator[int]:
+        path = rows_file(self.changes.folder, index, side)
         names = [column.name for column in self.changes.tables[index].columns]
         if name not in names or not has_rows(path):
-            return None
+            return
         place = names.index(name) + 1
         pattern = INTEGER if key.is_plain else LAST_NUMBER
         with path.open("rb") as lines:
-            matches = (pattern.search(line.removesuffix(b"\n").split(b"\t")[place]) for line in lines)
-            return max((int(match[1]) for match in matches if match), default=None)
+            for line in lines:
+                if match := pattern.search(line.removesuffix(b"\n").split(b"\t")[place]):
+                    yield int(match[1])
 
 
 def has_rows(path: Path) -> bool:

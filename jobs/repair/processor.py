@@ -205,7 +205,7 @@ class _Run:
         evidence = KeyEvidence(self.job, self.order, lock, self.folder, self.control)
         changes = self._read_source(lock, evidence.history)
         if self.order.policy.trust_keys:
-            return changes
+            return evidence.with_issued_numbers(changes)
         if changes.estimated and not evidence.has_all_wal and not self.has_previewed_rows:
             self.changes = replace(self._transaction_changes(UNSEARCHED_WAL), nearby=changes.nearby)
             self.is_stored = None
@@ -214,7 +214,7 @@ class _Run:
             changes = self._check_older_preview(changes, lock, evidence)
         elif evidence.complete(changes):
             self.is_stored = None
-        return changes
+        return evidence.with_issued_numbers(changes)
 
     def _check_older_preview(self, changes: Changes, lock: TargetLock, evidence: KeyEvidence) -> Changes:
         """Read the source again for the evidence that the preview lacks, and refuse if keys were reissued.

@@ -145,7 +145,8 @@ class Changes:
     `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
     values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
     For each of the `sequences` whose position is only a lower bound, `estimated` has its live position at the
-    time when the rows were read.
+    time when the rows were read. `issued` has the highest number that a sequence had passed, if that is
+    known. Each job finds it again, so it is not loaded.
     """
 
     folder: Path
@@ -164,6 +165,7 @@ class Changes:
     estimated: list[SequencePosition] = field(default_factory=list)
     nearby: Nearby = field(default_factory=Nearby)
     lacks_key_evidence: bool = False  # Up to 1.3.0, previews had no `source`, nor the parents' sequences.
+    issued: list[SequencePosition] = field(default_factory=list)
 
     @property
     def is_set(self) -> bool:

@@ -52,7 +52,7 @@ from jobs.repair.rows.writing import drop_undo_rows, load_undo_rows, rename_skip
 from jobs.restore.tables import journal as journals
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.batches import run_together
-from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.tables.transaction import begin
 from jobs.restore.target_server.sessions import Session
@@ -82,7 +82,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         for staged in tables:
             if policy.can_adjust and staged.changes.is_compared:
                 report.notes.extend(counters.describe_differences(session, staged, references))
-        for position in positions_to_reach(session, tables, changes.sequences):
+        for position in positions_to_reach(session, tables, changes.sequences, changes.issued):
             report.sequence_statements.append(advancing_statement(session, position))
         report.warnings.extend(_skipping_risks(report))
         session.execute("ROLLBACK")
@@ -104,7 +104,7 @@ def prepare_changes(
         # An Undo may bring back keys that were drawn after the source's time.
         furthest = sequences.furthest_positions(session, changes.sequences)
         journal = Journal(_undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
-        positions = positions_to_reach(session, tables, changes.sequences, changes.restarted)
+        positions = _positions_to_reach(session, tables, changes)
         with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
             return _repair(session, chosen, changes, policy, journal, locked_at=None)
         return _repair(session, chosen, changes, policy, journal, locked_at=_lock(session, tables, flags))
@@ -147,7 +147,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
         drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
         saved, _ = _save(session, following, tables, kept, _timed(report, started), policy)
-        sequences.advance(session, positions_to_reach(session, tables, positions))
+        sequences.advance(session, positions_to_reach(session, tables, positions, issued=positions))
         return saved
 
 
@@ -182,8 +182,14 @@ def _repair(
         journals.create_schema(session, journal)
         kept = _write(session, tables, references, report, journal, is_locked=is_locked)
     _, oid = _save(session, journal, tables, kept, _timed(report, locked_at), policy)
-    sequences.advance(session, positions_to_reach(session, tables, changes.sequences, changes.restarted))
+    sequences.advance(session, _positions_to_reach(session, tables, changes))
     return _timed(report, locked_at), oid
+
+
+def _positions_to_reach(
+    session: Session, tables: Sequence[Staged], changes: Changes
+) -> list[SequencePosition]:
+    return positions_to_reach(session, tables, changes.sequences, changes.issued, changes.restarted)
 
 
 def _undo_schema(session: Session, tables: Sequence[Staged], name: str) -> str:

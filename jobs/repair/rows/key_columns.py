@@ -10,6 +10,7 @@ from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.wal.sequences import LOGGED_AHEAD
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -56,6 +57,11 @@ class SequenceColumn(NamedTuple):
     increment: int
     cache: int
     maximum: int
+
+    @property
+    def margin(self) -> int:
+        """How far the position that nextval() logs is beyond the last number issued before that call."""
+        return (LOGGED_AHEAD + self.cache) * self.increment
 
     def number(self, alias: str) -> str:
         """Return SQL for the number in a row's value. In a text such as INV-42, that is the last one."""

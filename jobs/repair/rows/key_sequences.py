@@ -39,13 +39,15 @@ def positions_to_reach(
     session: Session,
     tables: Sequence[Staged],
     positions: Sequence[SequencePosition],
+    issued: Sequence[SequencePosition],
     restarted: Collection[RelationKey] = (),
 ) -> list[SequencePosition]:
     """Return the positions to which sequences must advance for the planned rows, given the source's.
 
     The sequences that the mistake itself has `restarted` always advance. Any other may have been restarted on
-    purpose, as invoice numbers are every year.
+    purpose, as invoice numbers are every year. Keys above a sequence's position in `issued` are manual ones.
     """
+    limits = {position.key: position.last_issued for position in issued}
     behind = {one.key: one for one in sequences.behind(session, positions)}
     needed = {key: position for key, position in behind.items() if key in restarted}
     written = _written_columns(session, tables)
@@ -55,7 +57,7 @@ def positions_to_reach(
         if not candidate.rowcount:
             continue
         key = one.column.sequence
-        position = _position_for(session, one, behind.get(key))
+        position = _position_for(session, one, behind.get(key), limits.get(key))
         if position and (key not in needed or position.value > needed[key].value):
             needed[key] = position
     return list(needed.values())
@@ -103,7 +105,7 @@ def is_advanced_by(statement: str, sequence: RelationKey) -> bool:
 
 
 def _position_for(
-    session: Session, written: _Written, source: SequencePosition | None
+    session: Session, written: _Written, source: SequencePosition | None, limit: int | None
 ) -> SequencePosition | None:
     """Return the position that one column needs, if any. `source` is given if the sequence is behind it."""
     staged, column, first = written
@@ -112,24 +114,18 @@ def _position_for(
     if not (column.is_plain or is_formula):  # The values cannot be compared with the sequence, so any counts.
         return source
     if is_formula:
-        highest = _highest_in_formula(session, column, returning, first, source)
+        highest = _highest_in_formula(session, written, source, limit)
         if highest is None:
             return None
-        return source if source and source.value >= highest else _after(column, highest)
+        if source and source.value >= highest:
+            return source
+        is_next = f"{column.number('l')} = {highest + column.increment}"
+        return source if _lowest_other(session, written, is_next) else _after(column, highest)
     name = quote_identifier(column.name)
     # setval() acts before its transaction commits, so the source's position may be behind the keys too.
     if column.name in staged.live.key and column.increment > 0:
-        # A key far from all others is a placeholder, and other live rows there mean a range of manual keys.
-        start = source.value + 1 if source else first
-        is_beyond = f"{name} BETWEEN {start} AND {column.maximum - 1}"
-        ((highest,),) = session.execute(f"""
-            SELECT max(number) FROM (
-                SELECT {name}, row_number() OVER (ORDER BY {name}) FROM ({returning}) r WHERE {is_beyond}
-            ) AS keys (number, place)
-            WHERE number <= {start} + {MAX_AVERAGE_GAP * column.increment} * place""")
-        if highest is not None and not _has_other_rows(
-            session, staged, f"{name} BETWEEN {start} AND {highest}"
-        ):
+        highest = _last_key_to_pass(session, written, source.value + 1 if source else first, limit)
+        if highest is not None:
             return _after(column, highest) if identifies_rows(session, staged.live, column.name) else source
     if source is None:
         return None
@@ -139,7 +135,32 @@ def _position_for(
     if not staged.live.key or staged.missing or identifies_rows(session, staged.live, column.name):
         return source
     # The numbers are meant to repeat if other rows are ahead too, as with the key (year, number).
-    return None if _has_other_rows(session, staged, is_ahead) else source
+    return source if _lowest_other(session, written, is_ahead) is None else None
+
+
+def _last_key_to_pass(session: Session, written: _Written, start: int, limit: int | None) -> int | None:
+    """Return the highest returning key from `start` on that the sequence seems to have issued, if any."""
+    staged, column, _ = written
+    name = quote_identifier(column.name)
+    returning = _returning_rows(staged, column.name)
+    # A live row there is a manual one, so the sequence must stay below it.
+    end = _lowest_other(session, written, f"{name} >= {start}") or column.maximum
+    keys = f"SELECT {name}::numeric FROM ({returning}) r WHERE {name} >= {start} AND {name} < {end}"
+    # Whoever issued it, the very next number must not stay a duplicate.
+    if limit is not None and (limit >= start or not session.execute(f"{keys} AND {name} = {start}").rowcount):
+        ((highest,),) = session.execute(
+            f"SELECT max(number) FROM ({keys}) k (number) WHERE number <= {limit}"
+        )
+        return highest
+    # Without evidence, stop where the most numbers are free. A key far from all others is a placeholder.
+    ((highest,),) = session.execute(f"""
+        SELECT number FROM (
+            SELECT number, row_number() OVER w - 1, COALESCE(lead(number) OVER w, {end}) - number
+            FROM ({keys} UNION SELECT {start - 1}) k (number) WINDOW w AS (ORDER BY number)
+        ) AS keys (number, place, free)
+        WHERE number <= {start}::numeric + {MAX_AVERAGE_GAP * column.increment} * place
+        ORDER BY free DESC, number LIMIT 1""")
+    return highest if highest >= start else None
 
 
 def _after(column: SequenceColumn, number: int) -> SequencePosition:
@@ -156,13 +177,15 @@ def _returning_rows(staged: Staged, name: str) -> str:
 
 
 def _highest_in_formula(
-    session: Session, column: SequenceColumn, returning: str, first: int, source: SequencePosition | None
+    session: Session, written: _Written, source: SequencePosition | None, limit: int | None
 ) -> int | None:
-    """Return the highest number from `first` on that would give a returning value again.
+    """Return the highest number up to `limit` with which the sequence would give a returning value again.
 
     The default is a formula such as 'INV-' || nextval(...). It is tried with the numbers in the values, and
     with the last ones before the source's position.
     """
+    staged, column, first = written
+    returning = _returning_rows(staged, column.name)
     last = source.value if source else first
     value = f"r.{quote_identifier(column.name)}::text"
     formula = f"({NEXTVAL.sub('(pgbr_number::bigint)', column.default)})::text"
@@ -175,7 +198,7 @@ def _highest_in_formula(
     in_values = f"""
         SELECT max(pgbr_number) FROM (SELECT {column.number("r")}, {value} FROM ({returning}) r)
             AS tried (pgbr_number, value)
-        WHERE pgbr_number BETWEEN {first} AND {column.maximum // 2}
+        WHERE pgbr_number BETWEEN {first} AND {column.maximum // 2 if limit is None else limit}
         AND {formula} = value AND {following} <> value"""
     numbers = []
     for query in (before_source, in_values):
@@ -184,10 +207,12 @@ def _highest_in_formula(
     return max(numbers, default=None)
 
 
-def _has_other_rows(session: Session, staged: Staged, condition: str) -> bool:
-    """Return whether live rows that are not in the plan meet a condition."""
+def _lowest_other(session: Session, written: _Written, condition: str) -> int | None:
+    """Return the lowest number among the live rows l that meet a condition and are not in the plan."""
+    staged, column, _ = written
     live = staged.live
-    query = f"""SELECT FROM {live.source} l WHERE {condition}
-        AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE {live.same_key("l", "p")}) LIMIT 1"""
+    query = f"""SELECT {column.number("l")} FROM {live.source} l WHERE {condition}
+        AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE {live.same_key("l", "p")}) ORDER BY 1 LIMIT 1"""
     with suspended(session, restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
-        return bool(session.execute(query.encode()).rowcount)
+        found = session.execute(query.encode()).fetchone()
+    return None if found is None else int(found[0])

@@ -64,6 +64,11 @@ class SequencePosition:
     value: int
     is_called: bool
 
+    @property
+    def last_issued(self) -> int:
+        """The highest number that an ascending sequence has passed."""
+        return self.value if self.is_called else self.value - 1
+
 
 @dataclass(frozen=True)
 class Journal:

@@ -62,6 +62,13 @@ def current_positions(session: Session, positions: Collection[SequencePosition])
     return [state.position for state in _read_states(session, positions).values()]
 
 
+def last_issued(session: Session, key: RelationKey) -> int | None:
+    """Return the highest number that an ascending sequence has passed, if it exists and is readable."""
+    for position in current_positions(session, [SequencePosition(key, 0, is_called=False)]):
+        return position.last_issued
+    return None
+
+
 def advance(session: Session, positions: Collection[SequencePosition]) -> None:
     """Advance each sequence to its given position, unless it is already there or further ahead.
 

@@ -27,6 +27,7 @@ class Start:
     `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
     The first record of a file `may_be_nextval`, because there is no earlier one to compare it with.
     `was_open` says that its transaction was still open at the time `since` of `starts_since`.
+    `highest_before` is the highest value of the file's earlier records, if any were read.
     """
 
     value: int
@@ -35,6 +36,7 @@ class Start:
     next_commit_at: datetime | None = None
     may_be_nextval: bool = False
     was_open: bool = False
+    highest_before: int | None = None
 
 
 def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[int, list[Start]]:
@@ -82,6 +84,7 @@ class _Positions:
         is_set_back = not position.is_called
         if previous:
             previous.following = position.value
+            position.highest_before = max(previous.value, previous.highest_before or previous.value)
             is_set_back |= position.value <= previous.value
         if not (self.is_reached and previous):
             self.starts[file] = [position]

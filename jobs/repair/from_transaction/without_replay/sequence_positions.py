@@ -23,7 +23,7 @@ from jobs.repair.rows.changes import Part
 from jobs.repair.rows.key_columns import IS_PLAIN
 from jobs.repair.rows.strangers import named_parents
 from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.sequences import current_positions
+from jobs.restore.tables.sequences import last_issued
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -90,8 +90,8 @@ def read_sequences(live: Session, tables: list[int]) -> list[LiveSequence]:
         schema, name, oid, filenode, is_plain, table, column, margin, increment = row
         key = schema, name
         columns = holders[table, column]
-        last_issued = _last_issued(live, key) if is_plain and columns else None
-        found.append(LiveSequence(key, oid, filenode, columns, last_issued, margin, increment))
+        now = last_issued(live, key) if is_plain and columns else None
+        found.append(LiveSequence(key, oid, filenode, columns, now, margin, increment))
     return found
 
 
@@ -120,12 +120,6 @@ def add_positions(
             _require_issued(sequence, position - sequence.margin)
         # Several tables can share a sequence.
         found.last_values[sequence.key] = max(highest, found.last_values.get(sequence.key, highest))
-
-
-def _last_issued(live: Session, key: RelationKey) -> int | None:
-    for position in current_positions(live, [SequencePosition(key, 0, is_called=False)]):
-        return position.value if position.is_called else position.value - 1
-    return None
 
 
 def _issued_before(

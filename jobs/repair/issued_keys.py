@@ -1,0 +1,91 @@
+"""Tell the keys that a sequence had issued from manual ones, such as those of an import.
+
+A manual key must not move its sequence when its row returns. And once the sequence reaches such a key, it can
+give it to another row, although nothing set the sequence back.
+
+A dump has a sequence's exact position. The WAL has one that is up to `SequenceColumn.margin` ahead, or too
+low if an open transaction has called setval(). `starts` is None for a dump, and otherwise has what the WAL
+shows of the sequence's present file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from psycopg import errors
+
+from jobs.repair.old_keys import OldKeys
+from jobs.repair.rows.catalog import Description
+from jobs.repair.rows.key_columns import SequenceColumn
+from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
+
+
+def highest_issued(key: SequenceColumn, source: int | None, starts: Sequence[Start]) -> int | None:
+    """Return the highest number that the sequence is known to have passed, or None if it may be any."""
+    was_altered = key.filenode != key.oid
+    if source is None and (was_altered or any(start.next_commit_at for start in starts)):
+        return None
+    positions = [source or 0]
+    for start in starts:
+        may_be_restart = was_altered and not start.is_called  # Unlike setval(), that waits for its commit.
+        if start.highest_before is not None:
+            positions.append(start.highest_before)
+        elif start.was_open and not may_be_restart:
+            return None
+    return max(positions)
+
+
+def overtaken_after(
+    session: Session,
+    live: Description,
+    key: SequenceColumn,
+    old: OldKeys,
+    *,
+    source: int | None,
+    now: int,
+    starts: Sequence[Start] | None,
+) -> int | None:
+    """Return a position after which keys are in doubt, if the sequence has since reached one of an old row.
+
+    `source` and `now` are the last numbers that it had issued.
+    """
+    bounds = [bound for bound in (source, _position_before_next_use(key, starts or ())) if bound is not None]
+    if not bounds:
+        return None
+    highest = min(bounds)
+    lowest = highest if starts is None or source is None else highest - key.margin
+    reached = old.numbers_of(live.table.oid, key, range(lowest + 1, now + 1))
+    if not reached:
+        return None
+    if max(reached) > highest:
+        return lowest
+    # The WAL leaves open when these numbers were issued. Nearly always, they are just recent keys. They are
+    # suspect if a deleted one is in use again, or if the sequence is about to run into other rows.
+    if not key.is_plain or key.name != live.key[0]:
+        return None
+    deleted = old.deleted_among(live.table.oid, key, reached)
+    upcoming = [now + step * key.increment for step in range(1, LOGGED_AHEAD + 1)]
+    return lowest if _has_key(session, live, key, [*deleted, *upcoming]) else None
+
+
+def _has_key(session: Session, live: Description, key: SequenceColumn, numbers: list[int]) -> bool:
+    listed = ", ".join(map(str, numbers))
+    query = f"SELECT FROM {live.source} l WHERE {key.number('l')} IN ({listed}) LIMIT 1"
+    try:
+        with session.transaction():
+            return bool(session.execute(query.encode()).rowcount)
+    except errors.InsufficientPrivilege:  # Row security causes this too.
+        return False
+
+
+def _position_before_next_use(key: SequenceColumn, starts: Sequence[Start]) -> int | None:
+    """Return the position from which the first nextval() that was logged after the source went on."""
+    if not starts:
+        return None
+    first = starts[0]
+    if first.next_commit_at:
+        return first.value - key.margin if first.is_called else None
+    if first.following is not None and first.following > first.value:
+        return first.following - key.margin
+    return None

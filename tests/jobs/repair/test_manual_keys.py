@@ -1,0 +1,149 @@
+"""Keys that no sequence issued do not move it, and are in doubt once it has reached them."""
+
+import pytest
+
+from jobs.repair import key_evidence
+from jobs.repair.key_evidence import KeyEvidence
+from jobs.undo import operations
+from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.commands import each
+from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.ordering import source as source
+from tests.jobs.repair.test_reissued_keys import AUTHORS, SET_BACK, SITE, STRANGER, dump
+
+pytestmark = pytest.mark.slow
+SIGN_UP = f"{STRANGER} RETURNING id"
+COUNT = "SELECT count(*) FROM users"
+
+
+def manual(first, last):
+    return f"INSERT INTO users SELECT n, 'manual' FROM generate_series({first}, {last}) n;"
+
+
+def make_mistake(shop, kind, statements, *tables):
+    """Commit the statements, and return the options that take them back from this kind of source."""
+    if kind == "transaction":
+        return each(shop.commit(statements))
+    origin = f"--from={dump(shop).id}" if kind == "backup" else f"--at={shop.store()}"
+    shop.run(statements)
+    return [origin, *(f"--table={table}" for table in tables)]
+
+
+@pytest.mark.parametrize("kind", ["transaction", "backup", "time"])
+@pytest.mark.parametrize(
+    ("keys", "deleted"),
+    [
+        ((1000, 1005), "id = 1000"),
+        ((1000, 1005), "id >= 1000"),
+        ((1_000_001, 1_003_000), "id BETWEEN 90 AND 1002000"),
+        ((120, 140), "id = 120"),
+    ],
+    ids=["first", "all", "millions", "within-the-logged-numbers"],
+)
+def test_manual_keys_return_without_moving_the_sequence(repairs, superuser, kind, keys, deleted):
+    shop = repairs.start(SITE + manual(*keys))
+    before = shop.run(COUNT)
+    options = make_mistake(shop, kind, f"DELETE FROM users WHERE {deleted}", "users")
+
+    preview = repairs.repair(*options, "--preview")
+    job = repairs.repair(f"--apply={preview.id}")
+
+    assert preview.repair["result"]["sequence_statements"] == []
+    assert shop.run(COUNT) == before
+    operations.undo(job, by=superuser)
+    job.refresh_from_db()
+    operations.redo(job, by=superuser)
+    assert shop.run(SIGN_UP) == [101]
+
+
+@pytest.mark.parametrize("kind", ["transaction", "backup"])
+def test_manual_text_key_returns_without_moving_the_sequence(repairs, kind):
+    shop = repairs.start("""
+        CREATE SEQUENCE numbers;
+        CREATE TABLE users (id text PRIMARY KEY DEFAULT 'U-' || nextval('numbers'), name text);
+        INSERT INTO users (name) SELECT 'user' FROM generate_series(1, 100);
+        INSERT INTO users VALUES ('U-1000'), ('U-1001')""")
+    repairs.repair(*make_mistake(shop, kind, "DELETE FROM users WHERE id = 'U-1000'", "users"))
+    assert shop.run(SIGN_UP) == ["U-101"]
+
+
+def test_manual_keys_do_not_move_a_sequence_that_was_never_used(repairs):
+    shop = repairs.start("CREATE TABLE users (id serial PRIMARY KEY, name text);" + manual(1000, 1005))
+    repairs.repair(*each(shop.commit("DELETE FROM users")))
+    assert shop.run(SIGN_UP) == [1]
+
+
+@pytest.mark.parametrize("kind", ["transaction", "backup", "time"])
+@pytest.mark.parametrize(
+    "mistake",
+    [f"DELETE FROM users WHERE id > 50; {SET_BACK}", "TRUNCATE users RESTART IDENTITY CASCADE"],
+    ids=["setval", "truncate"],
+)
+def test_sequence_that_was_set_back_passes_only_the_keys_that_it_had_issued(repairs, kind, mistake):
+    shop = repairs.start(SITE + manual(1000, 1005))
+    repairs.repair(*make_mistake(shop, kind, mistake, "users"))
+    assert shop.run(COUNT) == [106]
+    assert 100 < shop.run(SIGN_UP)[0] <= 133  # The WAL has a position up to 32 numbers ahead.
+
+
+@pytest.mark.parametrize(("deleted", "following"), [("id <= 1000", 101), ("id = 1000", 6)])
+def test_sequence_stays_clear_of_manual_keys_if_the_wal_lacks_its_earlier_position(
+    repairs, monkeypatch, deleted, following
+):
+    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)
+    shop = repairs.start(SITE + "DELETE FROM users WHERE id BETWEEN 6 AND 59;" + manual(1000, 1005))
+    if following == 6:
+        shop.run("DELETE FROM users WHERE id BETWEEN 6 AND 100")
+    mistake = shop.commit(f"DELETE FROM users WHERE id > 5 AND {deleted}; SELECT setval('users_id_seq', 5)")
+    repairs.repair(*each(mistake))
+    assert shop.run(SIGN_UP) == [following]
+
+
+# The sequence has issued 50 of the 100 keys.
+IMPORTED = """
+CREATE TABLE users (id serial PRIMARY KEY, name text UNIQUE, plan text);
+CREATE TABLE posts (title text PRIMARY KEY, user_id int REFERENCES users);
+INSERT INTO users (name) SELECT md5(n::text) FROM generate_series(1, 50) n;
+INSERT INTO users SELECT n, md5(n::text) FROM generate_series(51, 100) n;
+UPDATE users SET name = 'cy' WHERE id = 50;
+INSERT INTO posts VALUES ('ann', 51), ('cy', 50)
+"""
+DELETE_ANN = "DELETE FROM users WHERE id = 51"
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"), [("transaction", []), ("transaction", ["--replay"]), ("backup", []), ("time", [])]
+)
+@pytest.mark.parametrize("when", ["with-the-posts", "later"])
+def test_post_does_not_pass_to_the_user_who_got_an_imported_key(repairs, kind, options, when):
+    shop = repairs.start(IMPORTED)
+    mistake = "DELETE FROM posts" if when == "later" else f"DELETE FROM posts; {DELETE_ANN}"
+    origin = make_mistake(shop, kind, mistake)
+    shop.run(f"{DELETE_ANN}; UPDATE users SET plan = 'pro'")
+    assert shop.run(SIGN_UP) == [51]
+    shop.run(SET_BACK)
+
+    assert "taken the key of its parent" in repairs.attempt(*origin, *options, "--table=posts").error
+    repairs.repair(*origin, *options, "--table=posts", "--skip-conflicts")
+    assert shop.run(AUTHORS) == ["cy: cy"]
+
+
+@pytest.mark.parametrize("when", ["with-the-posts", "later"])
+def test_imported_key_is_in_doubt_although_the_wal_has_no_record_of_its_issue(repairs, when):
+    shop = repairs.start("SELECT")  # Without a checkpoint after the import, 51 is among the logged numbers.
+    shop.run(IMPORTED)
+    mistake = shop.commit("DELETE FROM posts" if when == "later" else f"DELETE FROM posts; {DELETE_ANN}")
+    shop.run(f"{DELETE_ANN}; {STRANGER}")
+    if when == "with-the-posts":
+        shop.run(SET_BACK)
+    repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
+    assert shop.run(AUTHORS) == ["cy: cy"]
+
+
+def test_posts_of_the_newest_users_return_without_reading_the_users(repairs, monkeypatch):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100), ('b', 99)")
+    mistake = shop.commit("DELETE FROM posts; DELETE FROM users WHERE id = 100; UPDATE users SET plan = ''")
+    shop.run(STRANGER)
+    monkeypatch.setattr(KeyEvidence, "_add_with_digests", lambda *_: pytest.fail("It read the users again."))
+    repairs.repair(*each(mistake))
+    assert shop.run("SELECT title FROM posts ORDER BY 1") == ["a", "b"]
