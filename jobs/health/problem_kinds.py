@@ -294,6 +294,7 @@ _PITR_WORDING = {
     Kind.INCREMENTALS_STOPPED: ("take no incrementals since a failed drill", ""),
     Kind.SECOND_COPY: ("lack a second copy of their recovery data", "no longer lacks a second copy"),
     Kind.DRILL_FAILED: ("did not pass their last recovery drill", ""),
+    Kind.ROWS_UNREADABLE: ("have rows that a history cannot read", "no longer has unreadable rows"),
     Kind.WAL_RETAINED: ("are retaining a lot of WAL", "is no longer retaining a lot of WAL"),
     Kind.UNLIMITED_WAL: (
         "do not limit the WAL that their slots keep", "no longer has an alert about unlimited WAL"

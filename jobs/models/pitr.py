@@ -124,6 +124,7 @@ class PitrServer(Owned, Configurable):
     tested = models.JSONField(  # see jobs.pitr.recovery.drill_state
         default=dict, db_default={}, help_text="The state of the server that the last passed drill recovered."
     )
+    rows_error = models.TextField(null=True, help_text="Why the last passed drill could not decode rows.")
     compared_at = models.DateTimeField(null=True, help_text="When a drill last found an incremental correct.")
     incrementals_stopped_by = models.UUIDField(null=True, help_text="The drill that found one to be wrong.")
 

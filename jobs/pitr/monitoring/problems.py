@@ -49,6 +49,7 @@ class Kind(StrEnum):
     INCREMENTALS_STOPPED = "incrementals_stopped"
     SECOND_COPY = "second_copy"
     DRILL_FAILED = "drill_failed"
+    ROWS_UNREADABLE = "rows_unreadable"
     WAL_RETAINED = "wal_retained"
     UNLIMITED_WAL = "unlimited_wal"
     SLOT_LEFT = "slot_left"
@@ -71,6 +72,7 @@ PREDICATES = {
     Kind.INCREMENTALS_STOPPED: "takes no incrementals since a failed drill",
     Kind.SECOND_COPY: "lacks a second copy of its recovery data",
     Kind.DRILL_FAILED: "did not pass its last recovery drill",
+    Kind.ROWS_UNREADABLE: "has rows that a history cannot read",
     Kind.WAL_RETAINED: "is retaining a lot of WAL",
     Kind.UNLIMITED_WAL: "does not limit the WAL that its slot keeps",
     Kind.SLOT_LEFT: "may still have a replication slot",
@@ -138,6 +140,7 @@ def problems_of(server: PitrServer) -> list[PitrProblem]:
             _broken_chain,
             _base_backups,
             _drill,
+            _unreadable_rows,
             _incrementals,
             _retained_wal,
             _unlimited_wal,
@@ -290,6 +293,19 @@ def _drill(server: PitrServer) -> Iterator[PitrProblem]:
         remedy = f"Fix the cause, then run `{_command('pitr drill', server)}`."
         detail = error or "The drill's details are no longer available."
         yield PitrProblem(server.name, Kind.DRILL_FAILED, detail, remedy, server.drill_at)
+
+
+def _unreadable_rows(server: PitrServer) -> Iterator[PitrProblem]:
+    if server.rows_error:
+        detail = (
+            "The drill recovered it, but could not decode known values. Histories and searches would fail, "
+            f"and so may reverts. {server.rows_error}"
+        )
+        remedy = (
+            "Fix the cause. If the worker's PostgreSQL was updated, upgrade pgbr. Then run "
+            f"`{_command('pitr drill', server)}`. Until then, repair from a time or a backup."
+        )
+        yield PitrProblem(server.name, Kind.ROWS_UNREADABLE, detail, remedy)
 
 
 def _retained_wal(server: PitrServer) -> Iterator[PitrProblem]:

@@ -1,7 +1,8 @@
 """The recovery drill: recover a server to its latest point, dump every database, and load a sample.
 
 It uses the code of a real recovery, so any failure, even of the worker's environment, fails the drill.
-Some drills first compare an incremental with a replay (see `drill_incrementals`).
+Some drills first compare an incremental with a replay (see `drill_incrementals`). The last step decodes
+rows, and its failure is a problem of its own.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import shutil
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
@@ -34,7 +35,7 @@ from jobs.pitr.recovery.drill_state import State
 from jobs.pitr.recovery.dump import dump_database
 from jobs.pitr.recovery.record import describe_request
 from jobs.pitr.recovery.replay import Recovered, recover
-from jobs.pitr.recovery.target import RecoveryTarget
+from jobs.pitr.recovery.target import RecoveryTarget, Route
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import unfinished_jobs
 from jobs.pitr.source.source_settings import valid_settings
@@ -53,11 +54,18 @@ from pgbr.util.text import format_bytes, format_duration, format_names
 MAX_POINT_AGE = timedelta(minutes=15)  # An older point says nothing about current changes.
 POLL_SECONDS, YIELD_SECONDS = 1.0, 60.0
 
+RowCheck = Callable[[Route, Path, JobControl], None]
+
 # Each drill unpacks a whole server, so a worker runs one at a time.
 _drill_lock = threading.Lock()
 
 
 class PitrDrillProcessor:
+    """`check_rows` raises `JobFailed` if a history could not print rows. A higher layer has that code."""
+
+    def __init__(self, check_rows: RowCheck) -> None:
+        self._check_rows = check_rows
+
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
         server = control.retry_on_outage(partial(_load_server, job))
@@ -69,7 +77,7 @@ class PitrDrillProcessor:
                 as_job_failure(control),
                 job_directory(job) as folder,
             ):
-                outcome = _run_drill(job, server, folder, control)
+                outcome = _run_drill(job, server, folder, control, self._check_rows)
         except JobFailed:
             control.retry_on_outage(partial(_save_failure, job, server))
             raise
@@ -114,7 +122,9 @@ def _yielding_to_recoveries(job: Job, server: PitrServer, control: JobControl) -
         done.set()
 
 
-def _run_drill(job: Job, server: PitrServer, folder: Path, control: JobControl) -> Outcome:
+def _run_drill(
+    job: Job, server: PitrServer, folder: Path, control: JobControl, check_rows: RowCheck
+) -> Outcome:
     # This comes first, because a wrong incremental could fail the rest without being taken out of use.
     report = compare_if_due(job, server, folder, control)
     has_current_settings = _wait_for_wal(server, control)
@@ -142,10 +152,28 @@ def _run_drill(job: Job, server: PitrServer, folder: Path, control: JobControl) 
     replayed = server.source_settings if has_current_settings else route.base.manifest.get("settings")
     state = drill_state.state_of(server, route.plan.base, route.plan.timeline, valid_settings(replayed))
     proof = Proof.PARTLY if report.gaps else Proof.PROVEN
+    rows_error = _find_rows_error(partial(check_rows, route, folder, control), report, control)
     log = "".join(f"pgbr: {line}\n" for line in report.lines) + SAMPLE_COMPARED + amount
     # A load records the statements that the restricted server refused, which a recovery would run.
     columns = {"log": log, "warnings": report.gaps + report.warnings, "failed_statements": 0}
-    return Outcome(columns, partial(_save_result, job, server, proof, seconds, state))
+
+    def save() -> None:
+        _save_result(job, server, proof, seconds, state)
+        PitrServer.objects.filter(id=server.id).update(rows_error=rows_error)
+
+    return Outcome(columns, save)
+
+
+def _find_rows_error(check: Callable[[], None], report: DrillReport, control: JobControl) -> str | None:
+    """Return why rows cannot be decoded, if so. A recovery does not need that, so the verdict stays."""
+    try:
+        check()
+    except JobFailed as error:
+        control.check()
+        report.warnings.append(f"Histories and searches would fail, and so may reverts. {error}")
+        return str(error)
+    report.lines.append("decoded known values, as a history does")
+    return None
 
 
 def _wait_for_wal(server: PitrServer, control: JobControl) -> bool:

@@ -151,7 +151,7 @@ def _last_key_to_pass(session: Session, written: _Written, start: int, limit: in
         ((highest,),) = session.execute(
             f"SELECT max(number) FROM ({keys}) k (number) WHERE number <= {limit}"
         )
-        return highest
+        return None if highest is None else int(highest)
     # Without evidence, stop where the most numbers are free. A key far from all others is a placeholder.
     ((highest,),) = session.execute(f"""
         SELECT number FROM (

@@ -180,7 +180,7 @@ def held_drill(transactional_db, server, monkeypatch):
     """An automatic drill that runs until it is stopped."""
     running = threading.Event()
 
-    def wait(job, server, folder, control):
+    def wait(job, server, folder, control, check_rows):
         running.set()
         control.wait(60)
         control.check()

@@ -70,7 +70,8 @@ def test_pitr_drill_recovers_the_latest_commit_and_dumps_every_database(shop, ca
     assert 0 < shop.server.drill_seconds <= (row.completed_at - row.started_at).total_seconds()
     last_commit = WalFile.objects.exclude(last_commit_at=None).latest("last_commit_at").last_commit_at
     assert (row.recovery["at"], row.recovery["last_commit_at"]) == (end.isoformat(), last_commit.isoformat())
-    assert [line.split('"')[1] for line in row.log.splitlines()[1:-1]] == ["later", "postgres", "shop"]
+    assert [line.split('"')[1] for line in row.log.splitlines()[1:-2]] == ["later", "postgres", "shop"]
+    assert "decoded known values" in row.log
     assert "drill   passed" in call("wait_job", str(row.id)).out
     assert "Drill passed" in call("pitr_status", "shop").out
 

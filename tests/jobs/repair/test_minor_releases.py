@@ -6,12 +6,19 @@ The server has the same package, or conda-forge's older build, or is updated fro
 import pytest
 from django.conf import settings
 
+from jobs.health.doctor.pitr_servers import check_pitr
 from jobs.metadata.connections import close_shared_connection
+from jobs.pitr.recovery.drill import request_pitr_drill
+from jobs.repair.decoding import composites
 from jobs.runtime.programs import recovery_programs
 from pgbr.postgres.servers.server_tools import ServerTools
 from tests import debian_builds, servers
 from tests.dashboard.management.conftest import call as call
-from tests.jobs.pitr.recovering import shared_source
+from tests.jobs.notifications.conftest import make_target as make_target
+from tests.jobs.notifications.conftest import sink as sink
+from tests.jobs.notifications.workers import ROLES, set_running_workers
+from tests.jobs.pitr.recovering import complete_queued, shared_source
+from tests.jobs.pitr.test_monitoring import notified, page_for
 from tests.jobs.repair.commands import Repairs, each
 from tests.jobs.row_history.reading import Shop, changes_in
 
@@ -105,3 +112,23 @@ def test_replay_of_a_set_with_a_row_written_twice_and_a_column_added_in_between(
         "pro(Oslo,1)(Bodø,5)",
         "pro(Lund,3)(Bodø,5)",
     ]
+
+
+def test_drill_passes_but_reports_that_rows_cannot_be_decoded(repairs, superuser, make_target, monkeypatch):
+    shop = repairs.start(PEOPLE)
+    shop.store()
+    make_target("root", user=superuser)
+
+    def drill():
+        request_pitr_drill(shop.server)
+        assert complete_queued().proof == "proven"
+        set_running_workers(*ROLES)
+        reports = [page_for(superuser, "/admin/"), str(list(check_pitr())), str(notified())]
+        return ["has rows that a history cannot read" in report for report in reports], reports[-1]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(composites, "accept_values", lambda _: None)  # The programs then refuse every value.
+        assert drill()[0] == [True, True, True]
+    is_reported, notifications = drill()
+    assert is_reported == [False, False, False]
+    assert "no longer has unreadable rows" in notifications
