@@ -25,6 +25,7 @@
 #   make accidents    Repair realistic accidents under writes, and compare with a twin database (30 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
 #   make test-major   Run the set-ups, recoveries and reverts on one PostgreSQL version (MAJOR=19)
+#   make test-newest  Run the repair and WAL tests with the newest build of each PostgreSQL version
 #   make test-locked  Run the quick tests with the image's Python version and locked packages
 
 PYTHON ?= python3
@@ -53,7 +54,7 @@ export TEST_SEED = $(SEED)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev lock run demo docs site test test-changed test-all test-costs test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev lock run demo docs site test test-changed test-all test-costs test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major test-newest chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -232,6 +233,12 @@ MAJOR_TESTS := tests/setups tests/jobs/pitr/test_drawn_recoveries.py tests/jobs/
 test-major: setup-dev
 	TEST_MAJOR=$(or $(MAJOR),$(error Specify a version, as in MAJOR=19)) RECOVERY_DRAWS=25 REPAIR_DRAWS=100 \
 	  $(PY) -m pytest $(MAJOR_TESTS) -n $(TEST_PROCESSES) --dist loadfile $(PYTEST_ARGS)
+
+# The drawn tests cover every major version. With MAJOR=15, the others run on that one too.
+NEWEST_TESTS := tests/jobs/repair tests/jobs/row_history $(filter tests/jobs/pitr/%,$(MAJOR_TESTS))
+test-newest: setup-dev
+	TEST_NEWEST=1 TEST_MAJOR=$(MAJOR) RECOVERY_DRAWS=25 REPAIR_DRAWS=100 AUDITED_BATCHES=5 \
+	  $(PY) -m pytest $(NEWEST_TESTS) --ignore tests/jobs/repair/accidents -n $(TEST_PROCESSES) --dist loadfile $(PYTEST_ARGS)
 
 # Writes docs/benchmarks.md. make bench ONLY="queue speed" updates only those sections.
 bench: setup-dev
