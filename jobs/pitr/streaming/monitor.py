@@ -153,8 +153,10 @@ class Monitor:
         return values | ({} if lag is None else {"lag_bytes": lag})
 
     def _settings_without_sql(self, conn: Session) -> dict[str, str]:
-        """Return the last known settings, updated only with whether the slot's WAL is unlimited."""
+        """Return the last known settings, updating only the version and whether WAL is unlimited."""
         settings = dict(self._server.source_settings)
+        for name in ("server_version", "server_version_num"):
+            settings[name] = replication.show(conn, name)
         if replication.show(conn, WAL_LIMIT) == UNLIMITED:
             settings[WAL_LIMIT] = UNLIMITED
         elif settings.get(WAL_LIMIT) == UNLIMITED:

@@ -9,13 +9,14 @@ import pytest
 
 from jobs.backup.sink import Sink
 from jobs.databases.registration import register
-from jobs.models import RecoveryPoint
+from jobs.models import PitrServer, RecoveryPoint
 from jobs.models.pitr import CatalogNames, WalGap
 from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.points import catalog_names, recovery_points
 from jobs.pitr.source import logins, slot
 from jobs.pitr.streaming import monitor
 from jobs.pitr.windows import windows_of
+from pgbr.postgres.versions import format_version
 from pgbr.postgres.wal import catalog
 from tests.jobs.pitr import base_backups
 from tests.jobs.pitr.streamed import run, slot_state, stored
@@ -142,8 +143,11 @@ def test_pitr_continues_when_the_only_accessible_database_is_dropped_in_a_base_b
             return slot.state(conn, server.slot_name)
 
     backup = back_up(server)
+    before_update = {"server_version": f"{major}.0", "server_version_num": f"{major}0000"}
+    PitrServer.objects.update(source_settings=PitrServer.objects.get().source_settings | before_update)
     with streaming(server) as streamer:
         end = streamer.catch_up()
+        assert PitrServer.objects.get().server_version == format_version(source.version)
         assert windows_of(server)[0].start < backup.base.consistent_at < end <= windows_of(server)[0].end
 
         def follows():
