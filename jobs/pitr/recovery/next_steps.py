@@ -24,6 +24,8 @@ from pgbr.logs import escape_controls
 from pgbr.postgres.servers import locales
 from pgbr.util.text import format_names, quote_identifier
 
+# PostgreSQL accepts these obsolete names, although pg_settings does not have them.
+UNLISTED_SETTINGS = ("default_with_oids", "sort_mem", "ssl_renegotiation_limit", "vacuum_mem")
 SAFEGUARDS = {
     "archive_mode": "off",
     "max_logical_replication_workers": "0",
@@ -165,7 +167,7 @@ def _programs(server: RecoveredServer) -> Iterator[Step]:
 
 
 def _lacking_features(server: RecoveredServer) -> list[str]:
-    """Return a phrase for each extension, library or build option that the installed PostgreSQL lacks."""
+    """Return a phrase for each extension, library, setting or build option that the programs lack."""
     facts = server.facts
     extensions: set[str] = set()
     for database in facts.databases:
@@ -174,6 +176,9 @@ def _lacking_features(server: RecoveredServer) -> list[str]:
     for name in server.libraries:
         if Path(name).stem not in extensions and not _has_library(facts.library_directory, name):
             lacking.append(f"the library {name}")
+    for name in server.config.values:  # A newer minor release can add one. Those with a dot are extensions'.
+        if "." not in name and name not in facts.defaults and name not in UNLISTED_SETTINGS:
+            lacking.append(f"the setting {name}")
     if any(database.lacks_icu for database in facts.databases):
         lacking.append("ICU")
     return lacking
