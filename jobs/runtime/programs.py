@@ -50,7 +50,7 @@ def temporary_server_programs(
 
 def recovery_programs(major: int, account: Account | None, libraries: Collection[str] = ()) -> Programs:
     """Like `temporary_server_programs`, but prefer programs with `libraries`, and with lz4, zstd and ICU."""
-    build = features.most_capable(_builds(), major, libraries)
+    build = features.most_capable(installed_builds(), major, libraries)
     if build is None:
         return temporary_server_programs(major, account)
     return Programs(ensure_readable(build.tools, account, settings.PGTOOLS_FOLDER / "readable"), major)
@@ -58,11 +58,12 @@ def recovery_programs(major: int, account: Account | None, libraries: Collection
 
 def recovery_features() -> dict[str, list[str]]:
     """Return the build features of `recovery_programs` by major version, without downloading any."""
-    return features.features_by_major(_builds())
+    return features.features_by_major(installed_builds())
 
 
-def _builds() -> list[features.Build]:
-    return features.find_builds(settings.PGTOOLS_FOLDER, map(Path, settings.PGBR_PG_BIN))
+def installed_builds(also: Iterable[Path] = ()) -> list[features.Build]:
+    """Return this host's server programs, and those in the directories `also`."""
+    return features.find_builds(settings.PGTOOLS_FOLDER, [*map(Path, settings.PGBR_PG_BIN), *also])
 
 
 def provide_locales(names: Iterable[str], folder: Path) -> set[str]:

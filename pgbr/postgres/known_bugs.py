@@ -113,6 +113,30 @@ WARNING_BUGS = (
 )
 
 
+@dataclass(frozen=True)
+class ReplayDeadlock:
+    """The release `hangs` can wait for its own lock when it replays a multixact of `last_old` or earlier.
+
+    The releases between the two can fail on such WAL, so they are no way out.
+    """
+
+    last_old: Version
+    hangs: Version
+    fixed: Version
+
+    @property
+    def cause(self) -> str:
+        hangs, last_old = format_version(self.hangs), format_version(self.last_old)
+        return f"PostgreSQL {hangs} can deadlock when it replays WAL from {last_old} or earlier."
+
+
+REPLAY_DEADLOCKS = {
+    14: ReplayDeadlock(last_old=(14, 20), hangs=(14, 23), fixed=(14, 24)),
+    15: ReplayDeadlock(last_old=(15, 15), hangs=(15, 18), fixed=(15, 19)),
+    16: ReplayDeadlock(last_old=(16, 11), hangs=(16, 14), fixed=(16, 15)),
+}
+
+
 def bugs_to_warn_of(component: Component, version: Version) -> list[KnownBug]:
     return [bug for bug in WARNING_BUGS if component in bug.components and bug.affects(version)]
 

@@ -11,8 +11,9 @@ from jobs.health.doctor.finding import failed, merge_findings, warning
 from jobs.models import PitrServer
 from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.recovery.drill_state import is_tested
+from jobs.pitr.recovery.replay_programs import check_pairing, stored_wal
 from jobs.pitr.unsafe_incrementals import OVERRIDE
-from jobs.pitr.windows import windows_of
+from jobs.pitr.windows import complete_bases, windows_of
 from jobs.restore.preflight.finding import Finding
 from pgbr.util.text import format_bytes, pluralize
 
@@ -30,6 +31,8 @@ def check_pitr() -> Iterator[Finding]:
             (warning if one.is_warning else failed)(subject, f"{one.title}. {one.detail}", one.remedy)
             for one in problems_of(server)
         ]
+        for one in check_pairing(stored_wal(server, complete_bases(server).first())):
+            found.append(warning(subject, f"{one.title}. {one.detail}", one.remedy))
         yield merge_findings(subject, found, "" if found else _describe(server))
 
 

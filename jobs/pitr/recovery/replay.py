@@ -15,6 +15,7 @@ from jobs.catalog.artifact import BackupFile
 from jobs.pitr.recovery.combine import Combiner, from_any_copy
 from jobs.pitr.recovery.feed import WalFeed, wal_space
 from jobs.pitr.recovery.partial_recovery import Part, from_part
+from jobs.pitr.recovery.replay_programs import choose_replay_programs
 from jobs.pitr.recovery.settings import has_commit_timestamps
 from jobs.pitr.recovery.skipped_relations import Wanted, tables_of, unwanted_files
 from jobs.pitr.recovery.target import RecoveryTarget, Route, locate_stop, plan_route
@@ -310,6 +311,7 @@ def start_feed(
     server: TemporaryServer, route: Route, stop: Stop, progress: Progress, control: JobControl
 ) -> Callable[[], bool]:
     """Configure an unpacked server to recover to `stop`, and return the step that downloads its WAL."""
+    choose_replay_programs(server, route, stop.end_lsn, control)
     feed = WalFeed(route, stop, server, control)
     feed.prepare()
     server.hand_over(server.data)
@@ -336,7 +338,7 @@ def promote(server: TemporaryServer, stop: Stop, step: Callable[[], bool], *, in
     """Replay up to the record `stop`, with or without it, and leave the server promoted and shut down."""
     known = set(server.data.glob("pg_wal/*.history"))
     server.reconfigure(_end_settings("promote", inclusive=inclusive))
-    with server.running() as child:
+    with server.replaying() as child:
         if not server.wait_until_ready(child, step):
             raise _exited(server, child, NOT_REPLAYED)
         server.shut_down(child)
@@ -352,7 +354,7 @@ def promote(server: TemporaryServer, stop: Stop, step: Callable[[], bool], *, in
 def halt_before(server: TemporaryServer, step: Callable[[], bool]) -> None:
     """Replay up to the target's record, without it, and leave a data directory that `promote` continues."""
     server.reconfigure(_end_settings("shutdown", inclusive=False))
-    with server.running() as child:
+    with server.replaying() as child:
         if server.wait_until_ready(child, step) or HALTED not in child.log:
             raise _exited(server, child, NOT_REPLAYED)
 

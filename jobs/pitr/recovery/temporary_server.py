@@ -15,12 +15,14 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from jobs.errors import ServiceError
 from jobs.models.pitr import PitrServer
 from jobs.pitr.recovery import settings
+from jobs.pitr.recovery.idleness import IdleWatch
 from jobs.pitr.recovery.partial_recovery import Part
 from jobs.runtime import drill_server
 from jobs.runtime.control import JobControl
@@ -73,7 +75,8 @@ class TemporaryServer:
 
     The constructor installs the programs if necessary, and may raise `LocalServerError` or `JobFailed`.
     `chosen_settings` are the superuser's. `source_settings` are from `settings_of_source`, once configured.
-    With `part`, only a part of the base backup is unpacked.
+    With `part`, only a part of the base backup is unpacked. `replay_tools` replace the usual programs while
+    the server is `replaying`.
     """
 
     def __init__(
@@ -95,6 +98,11 @@ class TemporaryServer:
         self.account = server_account()
         self.folder = drill_server.create_server_directory(folder, self.account).resolve()
         self.programs = self.usual_programs = recovery_programs(self.major, self.account, self.libraries)
+        self.replay_tools = self.tools
+        self.stuck_advice = (
+            f"Install the newest minor release of PostgreSQL {self.major} on the worker, and try again. If "
+            "it gets stuck again, select an earlier time, or one after a later base backup."
+        )
         self.data = self.folder / "data"
         self.run = Cluster(self.tools.bin, self.data, self.folder / "run", account=self.account).run
         self.role = f"pgbr_recovery_{secrets.token_hex(4)}"
@@ -194,16 +202,32 @@ class TemporaryServer:
             finally:
                 quit_now()
 
+    @contextmanager
+    def replaying(self) -> Iterator[ToolProcess]:
+        """Like `running`, but with the programs that were chosen for the replay."""
+        previous = self.programs
+        self.programs = replace(previous, tools=self.replay_tools)
+        try:
+            with self.running() as child:
+                yield child
+        finally:
+            self.programs = previous
+
     def wait_until_ready(self, child: ToolProcess, step: Callable[[], bool] = lambda: False) -> bool:
         """Wait until the server accepts connections, and return False if it exits instead.
 
-        `step` is called meanwhile, and returns whether it had something to do.
+        `step` is called meanwhile, and returns whether it had something to do. A stuck server raises
+        `JobFailed`.
         """
+        watch = IdleWatch(child.pid, self.data, self._on_line)
         while child.returncode is None:
             self._control.check()
             if self._reports_ready():
                 return True
-            if not step():
+            if step():
+                watch.reset()
+            else:
+                watch.check(self.stuck_advice)
                 self._control.wait(POLL_SECONDS)
         child.wait()
         # A service manager that stops the worker may signal the server first, which then exits normally.
@@ -212,10 +236,14 @@ class TemporaryServer:
         return False
 
     def shut_down(self, child: ToolProcess) -> None:
-        """Stop the server cleanly. Raise `ToolFailed` or `Stopped`."""
+        """Stop the server cleanly. Raise `ToolFailed`, `Stopped`, or `JobFailed` if it is stuck."""
         with suppress(ProcessLookupError):
             os.kill(child.pid, signal.SIGINT)
-        child.wait()
+        watch = IdleWatch(child.pid, self.data, self._on_line)
+        while child.returncode is None:
+            watch.check(self.stuck_advice)
+            with suppress(subprocess.TimeoutExpired):
+                child.wait(POLL_SECONDS)
         self._control.check()
         child.check()
 

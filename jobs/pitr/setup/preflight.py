@@ -20,7 +20,9 @@ from jobs.models import Database
 from jobs.models.pitr import PitrServer
 from jobs.pitr import standby
 from jobs.pitr.base_backup.lineage import SUMMARIZE_ADVICE
+from jobs.pitr.recovery.replay_programs import Wal, check_pairing
 from jobs.pitr.recovery.server_requirements import check_needs, check_programs, read_needs
+from jobs.pitr.recovery.settings import preloaded_libraries
 from jobs.pitr.servers import server_for
 from jobs.pitr.setup.options import STORAGE_ADVICE, PitrSettings, default_storage_for
 from jobs.pitr.source import slot
@@ -31,7 +33,7 @@ from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError, PoolerDetected
-from pgbr.postgres.versions import NEWEST_MAJOR, OLDEST_MAJOR
+from pgbr.postgres.versions import NEWEST_MAJOR, OLDEST_MAJOR, parse_version
 from pgbr.util.text import format_duration, format_names, pluralize
 
 RELOAD = "SELECT pg_reload_conf();"
@@ -116,6 +118,8 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         found += [wal_limit(facts, settings), *_incrementals(facts, settings), *_cautions(facts, own_slot)]
         found += [*standby.findings(facts), *check_programs(facts.major)]
         found += check_needs(needs, facts.major, settings.recovery_settings, database)
+        version, libraries = parse_version(facts.version), preloaded_libraries(settings.recovery_settings)
+        found += check_pairing(Wal(version, None if facts.in_recovery else version, needs, libraries))
         if owners and not facts.in_recovery:
             found.append(_missing_membership(role, owners, joinable))
         if storage and missing_key_warning(storage):

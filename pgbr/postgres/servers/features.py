@@ -38,7 +38,7 @@ def most_capable(builds: Iterable[Build], major: int, libraries: Collection[str]
     """Return the build of a major version with the most of `libraries`, then features, then the newest."""
 
     def rank(build: Build) -> tuple[int, int, tuple[int, int]]:
-        return _count_libraries(build.tools, libraries), len(build.features), build.version
+        return count_libraries(build.tools, libraries), len(build.features), build.version
 
     return max((build for build in builds if build.version[0] == major), key=rank, default=None)
 
@@ -69,7 +69,8 @@ def _probe(tools: ServerTools) -> Build | None:
     return None
 
 
-def _count_libraries(tools: ServerTools, libraries: Collection[str]) -> int:
+def count_libraries(tools: ServerTools, libraries: Collection[str]) -> int:
+    """Return how many of these preloaded libraries the programs have."""
     if not libraries:
         return 0
     try:

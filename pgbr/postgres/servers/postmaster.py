@@ -30,6 +30,14 @@ class PidFile:
     port: int
 
 
+@dataclass(frozen=True)
+class Usage:
+    """The CPU time of some processes so far, and whether one of them is in an uninterruptible wait."""
+
+    cpu_seconds: float
+    waits_for_disk: bool
+
+
 def read_pid_file(data: Path) -> PidFile | None:
     """Parse postmaster.pid. Return None if it is missing or does not contain a pid yet."""
     try:
@@ -49,6 +57,21 @@ def is_serving(pid: int, data: Path, account: Account | None) -> bool:
         return pid in _postgres_pids_in(data, account, [pid])
     state, _, command = _query_ps(pid).partition(" ")
     return bool(state) and not state.startswith("Z") and f"-D {data.resolve()}" in command
+
+
+def process_usage(pid: int) -> Usage | None:
+    """Return the usage of a process and its descendants, or None if /proc does not show the process."""
+    stats = {}  # The fields of /proc/PID/stat from the third on: 0 is the state, and 1 the parent.
+    for each in _all_pids():
+        with suppress(OSError):
+            stats[each] = (PROC / str(each) / "stat").read_text(errors="replace").rpartition(")")[2].split()
+    if pid not in stats:
+        return None
+    family = [pid]
+    for member in family:  # The list grows by each one's children.
+        family += [child for child, fields in stats.items() if fields[1:2] == [str(member)]]
+    ticks = sum(int(stats[member][11]) + int(stats[member][12]) for member in family)  # user and system
+    return Usage(ticks / os.sysconf("SC_CLK_TCK"), any(stats[member][0] == "D" for member in family))
 
 
 def terminate_server(data: Path, run: Path, account: Account | None) -> list[int]:
