@@ -22,8 +22,8 @@ class Hanging(AppConfig):
         connection_created.connect(hang)
 
 
-def hang(connection: Any, **_: Any) -> None:
+def hang(**_: Any) -> None:
     # Only a queue process connects from its main thread while the worker runs.
     if threading.current_thread() is threading.main_thread() and Path(os.environ["HANG_FILE"]).exists():
         print(f"HANGING {os.getpid()}", flush=True)
-        connection.connection.execute("SELECT pg_sleep(3600)")
+        threading.Event().wait()

@@ -13,6 +13,7 @@ from pgbr.database.base import DatabaseWrapper
 LOCK_NOT_AVAILABLE = "55P03"
 # For connections that other jobs or heartbeats are waiting to use. Whatever times out is retried later.
 LOCK_TIMEOUT_SECONDS = 0.5
+RESPONSE_SECONDS = 60.0  # With the default settings, a lost session is replaced before its jobs are requeued.
 
 
 def is_lock_timeout(error: BaseException) -> bool:
@@ -20,11 +21,17 @@ def is_lock_timeout(error: BaseException) -> bool:
 
 
 @contextmanager
-def lock_timeout(seconds: float = LOCK_TIMEOUT_SECONDS) -> Iterator[None]:
-    """Limit each lock wait of the transactions that the calling thread starts inside the block."""
+def lock_timeout(
+    seconds: float = LOCK_TIMEOUT_SECONDS, response_seconds: float | None = None
+) -> Iterator[None]:
+    """Limit each lock wait of the transactions that the calling thread starts inside the block.
+
+    The wait for each response is limited too, by default to RESPONSE_SECONDS.
+    """
     wrapper = cast(DatabaseWrapper, connections[DEFAULT_DB_ALIAS])
     previous, wrapper.lock_timeout = wrapper.lock_timeout, seconds
     try:
-        yield
+        with wrapper.response_timeout(response_seconds or RESPONSE_SECONDS):
+            yield
     finally:
         wrapper.lock_timeout = previous

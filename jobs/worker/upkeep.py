@@ -37,6 +37,7 @@ from jobs.queue.reap import reap_pause
 from jobs.worker import registry
 from jobs.worker.registry import ProcessIdentity
 from jobs.worker.signals import WakePipe, ignore_terminal_signals
+from pgbr.database.base import STATEMENT_SECONDS
 from pgbr.util import shutdown
 
 JOIN_SECONDS = 10.0
@@ -159,7 +160,7 @@ class TaskLoop:
             if not self._restore_checked:
                 metadata_restore.reconcile_if_restored()
                 self._restore_checked = True
-            with lock_timeout(LOCK_WAIT_SECONDS):
+            with lock_timeout(LOCK_WAIT_SECONDS, STATEMENT_SECONDS):
                 if isinstance(task.run(), Unfinished):
                     task.due = started
             log.debug("maintenance task %s took %.3f s", task.name, time.monotonic() - started)

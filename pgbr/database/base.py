@@ -1,4 +1,4 @@
-"""Django's PostgreSQL backend, extended to follow a failover and to limit lock waits.
+"""Django's PostgreSQL backend, extended to follow a failover and to limit waits.
 
 All connections to the metadata database except the listeners use it. Its health check rejects a read-only
 server, and listeners run the same check every 10 seconds. `jobs.metadata.locks.lock_timeout` is sent as SET
@@ -15,15 +15,19 @@ The long-lived connections are:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import psycopg
 from django.db.backends.postgresql import base
+from psycopg.abc import RV, PQGen
 from psycopg.pq import TransactionStatus
 
 # A connection in constant use is checked again after this long, between two transactions.
 RECHECK_SECONDS = 2.0
+# The longest waits for a response: to a health check or a new session's set-up, and to any other statement.
+CHECK_SECONDS, STATEMENT_SECONDS = 10.0, 600.0
 
 # ALTER DATABASE and ALTER ROLE affect only new sessions, so an open session has to look them up. The most
 # specific entry applies, unless the connection options override it.
@@ -58,6 +62,26 @@ def is_read_only(session: psycopg.Connection[Any]) -> bool:
     return all(session.execute(query).fetchone() == (True,) for query in (MAY_BE_READ_ONLY, READ_ONLY))
 
 
+class BoundedConnection(psycopg.Connection[Any]):
+    """A connection that closes itself if a response takes longer than `response_seconds()`, unless None.
+
+    A proxy that has lost a session may keep its socket open and answer keepalives, so neither TCP's timeouts
+    nor the server's end the wait. Unlike `SessionDeadline`, this needs no thread for each statement.
+    """
+
+    response_seconds: Callable[[], float | None] = staticmethod(lambda: CHECK_SECONDS)
+
+    def wait(self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
+        if timeout is not None:
+            return super().wait(gen, interval, timeout)
+        seconds = self.response_seconds()
+        try:
+            return super().wait(gen, interval, seconds)
+        except psycopg.errors._WaitTimeout:
+            self.close()
+            raise psycopg.OperationalError(f"the server sent no response within {seconds:g} s") from None
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
     """A connection that is replaced when its server no longer accepts writes.
 
@@ -68,20 +92,38 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.lock_timeout: float | None = None
+        self._response_seconds: float | None = STATEMENT_SECONDS
         self._checked_at = 0.0
         self.execute_wrappers.append(self._apply_lock_timeout)
+
+    @contextmanager
+    def response_timeout(self, seconds: float | None) -> Iterator[None]:
+        """Limit the wait for each response inside the block. None removes the limit."""
+        previous, self._response_seconds = self._response_seconds, seconds
+        try:
+            yield
+        finally:
+            self._response_seconds = previous
+
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        session = super().get_new_connection(conn_params)
+        session.__class__ = BoundedConnection  # Django has no option for the class.
+        session.response_seconds = lambda: self._response_seconds
+        return session
 
     def connect(self) -> None:
         self._checked_at = float("inf")  # Connecting runs statements, which must not trigger a check.
         try:
-            super().connect()
+            with self.response_timeout(CHECK_SECONDS):
+                super().connect()
         finally:
             self._checked_at = time.monotonic()
 
     def is_usable(self) -> bool:
         self._checked_at = time.monotonic()
         try:
-            return self.connection is not None and not is_read_only(self.connection)
+            with self.response_timeout(CHECK_SECONDS):
+                return self.connection is not None and not is_read_only(self.connection)
         except psycopg.Error:
             return False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, cast
 
 from django.apps import apps
 from django.conf import settings
@@ -19,6 +19,7 @@ from django.utils.module_loading import import_string
 
 from dashboard.management.base import EXIT_REFUSED, Refused
 from jobs.errors import ServiceError
+from pgbr.database.base import DatabaseWrapper
 from pgbr.invocation import command
 from pgbr.system_checks import CONFIGURATION
 from pgbr.util.backoff import backoff_delay
@@ -84,9 +85,9 @@ class Command(migrate.Command):
         Migrations that were applied stay applied. Raise `Refused` for other database errors, and for a
         lock conflict if `last_attempt` is true.
         """
-        connection = connections[options["database"]]
+        connection = cast(DatabaseWrapper, connections[options["database"]])
         try:
-            with connection.execute_wrapper(_execute_online):
+            with connection.execute_wrapper(_execute_online), connection.response_timeout(None):
                 super().handle(*args, **options)
         except (MigrationSchemaMissing, OperationalError, InternalError) as error:
             busy = getattr(error.__cause__, "sqlstate", None) in (LOCK_TIMEOUT, DEADLOCK)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -31,9 +31,8 @@ Start = Callable[..., RunningWorker]
 
 
 @pytest.fixture
-def hang_file(tmp_path: Path) -> Iterator[Path]:
-    yield tmp_path / "hang"
-    execute(DISCONNECT, {})  # The server keeps sleeping after its client is killed.
+def hang_file(tmp_path: Path) -> Path:
+    return tmp_path / "hang"
 
 
 @pytest.fixture
