@@ -31,6 +31,8 @@ class _Pair:
         self.client, self.server = client, server
         self.lose_answer = False
         self.robbed = False  # some of its data was discarded
+        self.listens = False  # the client has sent PostgreSQL's LISTEN
+        self.forgotten = False
         self.left: dict[bool, int] = {}  # direction (True is to the server) -> bytes until the cut
 
     def close(self) -> None:
@@ -136,6 +138,19 @@ class Proxy:
         self._whole.clear()
         self._swallowed.add(upwards)
 
+    def forget(self, *, listeners_only: bool = False) -> None:
+        """Discard all further data of the open connections, but keep their sockets open. New ones work."""
+        with self._lock:
+            for pair in self._pairs:
+                if pair.listens or not listeners_only:
+                    pair.forgotten = True
+
+    @property
+    def listeners(self) -> int:
+        """Return the number of open connections that have sent LISTEN and are not forgotten."""
+        with self._lock:
+            return sum(pair.listens and not pair.forgotten for pair in self._pairs)
+
     def heal(self) -> None:
         """Clear all faults, including those that have not been triggered yet."""
         self._answers = self._cut_after = None
@@ -209,6 +224,9 @@ class Proxy:
                 if not self._flow.is_set():
                     self._bite("stall")
                 self._flow.wait()
+                if pair.forgotten:
+                    self._bite("forget")
+                    continue
                 if self._swallows(pair, upwards=upwards):
                     continue
                 passed = self._upwards(pair, data) if upwards else self._downwards(pair, data)
@@ -256,6 +274,7 @@ class Proxy:
 
     def _upwards(self, pair: _Pair, data: bytes) -> bool:
         with self._lock:
+            pair.listens = pair.listens or b'LISTEN "' in data
             if self._busy_answers and data.startswith(_METHODS):
                 self._busy_answers -= 1
                 self.bites["answer"] += 1

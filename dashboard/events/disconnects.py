@@ -44,23 +44,13 @@ class DisconnectWatcher:
         """
         self._schedule(partial(self._unregister, sock.fileno()))
 
-    def wait(self, seconds: float, extra_fd: int | None) -> None:
-        """Block until a wake-up, a disconnect, the timeout, or input on the descriptor `extra_fd`."""
+    def wait(self, seconds: float) -> None:
+        """Block until a wake-up, a disconnect or the timeout."""
         self._run_scheduled()
-        # Register it on every call: after a reconnect, a different connection may have the same descriptor.
-        if extra_fd is not None:
-            # It may still be registered for a stream that was closed without `unwatch`.
-            self._unregister(extra_fd)
-            self._selector.register(extra_fd, selectors.EVENT_READ)
-        try:
-            ready = [key for key, _ in self._selector.select(seconds)]
-        finally:
-            if extra_fd is not None:
-                self._selector.unregister(extra_fd)
-        for key in ready:
+        for key, _ in self._selector.select(seconds):
             if key.fileobj is self._wake_reader:
                 self._drain_wakeups()
-            elif key.data is not None:
+            else:
                 self._check_closed(key.fd, *key.data)
 
     def wake(self) -> None:

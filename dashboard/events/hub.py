@@ -29,6 +29,7 @@ ACCOUNTS_CHANNEL = "pgbr_accounts"
 
 TRIM_AFTER_STREAMS = 50  # Release memory after this many streams have ended.
 TRIM_DELAY_SECONDS = 3.0  # Wait until no stream has ended for this long before releasing memory.
+IDLE_SECONDS = 10.0  # An idle hub checks this often whether to release memory.
 
 # Any database session can NOTIFY any payload, including deeply nested JSON and huge numbers.
 PAYLOAD_ERRORS = (ValueError, KeyError, TypeError, OverflowError, RecursionError)
@@ -41,15 +42,15 @@ class HubFull(Exception):
 
 
 class Hub:
-    """A listener thread that delivers job events to one mailbox per open stream.
+    """A thread that delivers job events to one mailbox per open stream.
 
     A token marks a position in an account's events: "<epoch>-<number of events so far>". The epoch changes
     whenever the listener reconnects, because events may have been missed in between.
     """
 
     def __init__(self) -> None:
-        self._listener = Listener(EVENTS, ACCOUNTS_CHANNEL)
         self._sockets = DisconnectWatcher()
+        self._listener = Listener(EVENTS, ACCOUNTS_CHANNEL, wake=self._sockets.wake)
         self._lock = threading.Lock()
         self._epoch = secrets.token_hex(4)
         self._counts: Counter[int] = Counter()  # Keyed by account id.
@@ -146,14 +147,14 @@ class Hub:
         self._sockets.wake()
         self._thread.join()
 
-    # Methods that run in the listener thread
+    # Methods that run in the hub's thread
 
     def _run(self) -> None:
         try:
             while not self._stopping:
-                self._sockets.wait(self._listener.seconds_until_poll(), self._listener.fileno())
                 self._listen()
                 self._trim_memory()
+                self._sockets.wait(IDLE_SECONDS)
         except Exception:
             log.exception("live updates were interrupted; browsers will reconnect")
         finally:

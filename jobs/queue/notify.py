@@ -7,7 +7,10 @@ would abort the statement that sends it.
 from __future__ import annotations
 
 import logging
+import selectors
+import threading
 import time
+from collections.abc import Callable
 from uuid import UUID
 
 import psycopg
@@ -18,7 +21,8 @@ from psycopg.conninfo import conninfo_to_dict
 from jobs.metadata.connections import session_settings
 from jobs.metadata.sql import execute
 from jobs.queue import sql
-from pgbr.database.base import is_read_only
+from pgbr.database.base import BoundedConnection, is_read_only
+from pgbr.postgres.client.connection.deadline import disconnect_session
 from pgbr.util.backoff import backoff_delay
 
 WAKE = "pgbr_jobs"  # payload: the queue's name
@@ -54,18 +58,18 @@ def send_event(name: str, job_id: UUID) -> None:
     execute(sql.NOTIFY_OWNER, {"channel": EVENTS, "event": name, "id": job_id})
 
 
-def _connect() -> psycopg.Connection[tuple[object, ...]]:
+def _connect() -> BoundedConnection:
     parameters = connection.get_connection_params()
     if settings.DATABASE_DIRECT_URL:
         inherited = {name: parameters[name] for name in INHERITED_PARAMETERS if name in parameters}
         direct = conninfo_to_dict(settings.DATABASE_DIRECT_URL)
-        return psycopg.connect(**(inherited | direct), autocommit=True)
+        return BoundedConnection.connect(**(inherited | direct), autocommit=True)
     django_only = {"cursor_factory", "context", "server_side_binding"}
     options = {key: value for key, value in parameters.items() if key not in django_only}
-    return psycopg.connect(**options, autocommit=True)
+    return BoundedConnection.connect(**options, autocommit=True)
 
 
-def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:
+def _require_primary(session: BoundedConnection) -> None:
     """Raise `psycopg.Error` if the server is a standby or read-only.
 
     A former primary keeps the session open but sends no notifications.
@@ -75,76 +79,78 @@ def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:
 
 
 class Listener:
-    """A dedicated LISTEN connection that can be waited on with `select`.
+    """A dedicated LISTEN connection in its own thread, so that its owner never waits for it.
 
-    A probe every 10 s detects a broken connection or a read-only server, and the listener reconnects with
+    The thread starts at the first `poll`, and calls `wake` whenever `poll` has something to return. A probe
+    every 10 s detects a broken or silent connection or a read-only server, and the listener reconnects with
     backoff. After each new connection, `poll` reports that notifications may have been missed.
     """
 
-    def __init__(self, *channels: str) -> None:
+    def __init__(self, *channels: str, wake: Callable[[], None] = lambda: None) -> None:
         self._channels = channels
-        self._connection: psycopg.Connection[tuple[object, ...]] | None = None
-        self._missed = True
+        self._wake = wake
+        self._lock = threading.Lock()
+        self._connection: BoundedConnection | None = None
+        self._arrived: list[tuple[str, str]] = []
+        self._missed = False
         self._failures = 0
-        self._next_try = 0.0
-        self._next_probe = 0.0
-
-    def fileno(self) -> int | None:
-        """Return the socket to wait on, or None if there is no working connection."""
-        if self._connection is None or self._connection.closed:
-            return None
-        try:
-            return self._connection.fileno()
-        except psycopg.Error as error:
-            self._schedule_reconnect(error)
-            return None
-
-    def seconds_until_poll(self) -> float:
-        """Return the seconds until `poll` must be called even if nothing arrives."""
-        due = self._next_probe if self._connection is not None else self._next_try
-        return max(0.0, due - time.monotonic())
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="listener", daemon=True)
 
     def poll(self) -> tuple[list[tuple[str, str]], bool]:
-        """Return the received (channel, payload) pairs, and whether any may have been missed.
-
-        Connection errors are not raised; they schedule a reconnect.
-        """
-        try:
-            live = self._ensure_connected()
-            if live is None:
-                return [], False
-            arrived = [(note.channel, note.payload) for note in live.notifies(timeout=0)]
-            if time.monotonic() >= self._next_probe:
-                _require_primary(live)
-                self._next_probe = time.monotonic() + PROBE_SECONDS
-                arrived += [(note.channel, note.payload) for note in live.notifies(timeout=0)]
-        except psycopg.Error as error:
-            self._schedule_reconnect(error)
-            return [], False
-        missed, self._missed = self._missed, False
+        """Return the received (channel, payload) pairs, and whether any may have been missed."""
+        if self._thread.ident is None:
+            self._thread.start()
+        with self._lock:
+            arrived, self._arrived = self._arrived, []
+            missed, self._missed = self._missed, False
         return arrived, missed
 
-    def _ensure_connected(self) -> psycopg.Connection[tuple[object, ...]] | None:
-        """Return the connection, reconnecting if an attempt is due, or None while backing off."""
-        if self._connection is None and time.monotonic() >= self._next_try:
-            opened = _connect()
-            self._connection = opened
-            opened.execute(session_settings(opened.info.server_version).encode())
-            _require_primary(opened)
-            for channel in self._channels:
-                opened.execute(f'LISTEN "{channel}"'.encode())
-            self._missed, self._failures = True, 0
-            self._next_probe = time.monotonic() + PROBE_SECONDS
-        return self._connection
-
-    def _schedule_reconnect(self, error: psycopg.Error) -> None:
-        if self._failures == 0:
-            log.warning("lost the LISTEN connection, polling until it is back: %s", str(error).strip())
-        self.close()
-        self._failures += 1
-        self._next_try = time.monotonic() + backoff_delay(self._failures)
-
     def close(self) -> None:
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+        """Stop listening, without waiting for the thread."""
+        with self._lock:
+            self._closed.set()
+            if self._connection is not None:
+                disconnect_session(self._connection)
+
+    def _run(self) -> None:
+        while not self._closed.is_set():
+            try:
+                self._connection = _connect()
+                self._listen(self._connection)
+            except Exception as error:  # noqa: BLE001  # Nothing would restart this thread.
+                if self._failures == 0 and not self._closed.is_set():
+                    reason = str(error).strip()
+                    log.warning("lost the LISTEN connection, polling until it is back: %s", reason)
+            with self._lock:
+                if self._connection is not None:
+                    self._connection.close()
+                    self._connection = None
+            self._failures += 1
+            self._closed.wait(backoff_delay(self._failures))
+
+    def _listen(self, session: BoundedConnection) -> None:
+        """Collect the session's notifications until it fails or the listener is closed."""
+        session.execute(session_settings(session.info.server_version).encode())
+        _require_primary(session)
+        for channel in self._channels:
+            session.execute(f'LISTEN "{channel}"'.encode())
+        self._failures = 0
+        self._deliver([], missed=True)
+        next_probe = time.monotonic() + PROBE_SECONDS
+        with selectors.DefaultSelector() as selector:
+            selector.register(session, selectors.EVENT_READ)
+            while not self._closed.is_set():
+                if arrived := [(note.channel, note.payload) for note in session.notifies(timeout=0)]:
+                    self._deliver(arrived)
+                if time.monotonic() < next_probe:
+                    selector.select(next_probe - time.monotonic())
+                else:
+                    _require_primary(session)
+                    next_probe = time.monotonic() + PROBE_SECONDS
+
+    def _deliver(self, arrived: list[tuple[str, str]], *, missed: bool = False) -> None:
+        with self._lock:
+            self._arrived += arrived
+            self._missed |= missed
+        self._wake()

@@ -75,7 +75,7 @@ class QueueProcess:
         self._report_due = False
         self._claim_session: object = None
         self._failures = 0
-        self._listener = Listener(notify.WAKE, notify.CANCEL)
+        self._listener = Listener(notify.WAKE, notify.CANCEL, wake=lambda: self._wake_loop())
         self._finished: list[UUID] = []
         self._wake_loop: Callable[[], None] = lambda: None
 
@@ -95,8 +95,7 @@ class QueueProcess:
             beat()
             seconds = self.run_once()
             beat()
-            listening = self._listener.fileno()
-            if pipe.wait(seconds, [listening] if listening is not None else []) or os.getppid() != parent:
+            if pipe.wait(seconds) or os.getppid() != parent:
                 self.stop()
                 parent = os.getppid()
         self._unregister()
@@ -107,6 +106,7 @@ class QueueProcess:
         Return the seconds to sleep if nothing wakes the loop.
         """
         self._remove_finished()
+        self._poll_notifications()
         try:
             refresh_connection()
             self._check_database_restored()
@@ -114,7 +114,6 @@ class QueueProcess:
                 self._reap_predecessor()
                 self._requeue_unconfirmed()
                 self._heartbeat_if_due()
-                self._poll_notifications()
                 self._claim()
                 self._report_alive()
             self._failures = 0
@@ -147,7 +146,7 @@ class QueueProcess:
         if self._should_exit():
             return 0.0
         now = time.monotonic()
-        waits = [settings.POLL_SECONDS, self._next_beat - now, self._listener.seconds_until_poll()]
+        waits = [settings.POLL_SECONDS, self._next_beat - now]
         if self._failures:
             waits = [min(settings.HEARTBEAT_SECONDS, backoff_delay(self._failures))]
         if self._stop_by is not None:
@@ -255,7 +254,6 @@ class QueueProcess:
     def _handle_database_error(self, error: Error) -> None:
         connection.close()
         self._restore_checked = False
-        self._listener.close()  # A broken socket is always readable, so the loop would never sleep.
         self._next_beat = 0.0  # After reconnecting, first check which claims are still active.
         if self._failures == 0:
             log.warning("%s", describe_outage(error), extra=self._log_fields)

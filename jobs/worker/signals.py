@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import select
 import signal
-from collections.abc import Iterable
 from contextlib import suppress
 
 
@@ -30,12 +29,11 @@ class WakePipe:
         with suppress(BlockingIOError):  # If the pipe is full, the loop wakes anyway.
             os.write(self._write, b"\0")
 
-    def wait(self, seconds: float, others: Iterable[int] = ()) -> list[int]:
-        """Wait for a wakeup, a readable descriptor in `others` or the timeout; return received signals."""
+    def wait(self, seconds: float) -> list[int]:
+        """Wait for a wakeup or the timeout, and return the signals received."""
         # select() cannot handle descriptors above 1023, which a busy process may have.
         waiting = select.poll()
-        for descriptor in (self._read, *others):
-            waiting.register(descriptor, select.POLLIN)
+        waiting.register(self._read, select.POLLIN)
         waiting.poll(max(0.0, seconds) * 1000)
         try:
             received = os.read(self._read, 4096)

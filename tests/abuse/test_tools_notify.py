@@ -34,7 +34,7 @@ def send_notifies(*notes: tuple[str, str]) -> None:
 
 
 def listening(process: QueueProcess) -> None:
-    until(lambda: process.run_once() >= 0 and process._listener.fileno() is not None, "it listens")
+    until(lambda: process._listener.poll()[1], "it listens")
     process.run_once()
 
 

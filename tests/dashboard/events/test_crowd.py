@@ -53,7 +53,7 @@ def test_500_event_streams_share_one_connection_lose_nothing_and_release_memory(
     few, idle = threads(worker), memory([worker]).total
     highest = _memory_with_all_streams(website, worker, user, other_user)
     until(lambda: threads(worker) <= few + 16, "their threads end")
-    until(lambda: threads(worker) <= 3, "those for requests end, too")
+    until(lambda: threads(worker) <= 4, "those for requests end, too")
     enough = idle + 0.7 * (highest - idle)
     until(lambda: memory([worker]).total < enough, "memory goes back")
     assert _memory_with_all_streams(website, worker, user, other_user) < highest + 5, (

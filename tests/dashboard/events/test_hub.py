@@ -5,7 +5,6 @@ import os
 import socket
 import time
 from typing import Any
-from weakref import WeakMethod
 
 import psycopg
 import pytest
@@ -14,7 +13,6 @@ from django.db.backends.postgresql.base import DatabaseWrapper
 from pytest_django.fixtures import Settings
 
 from dashboard.events import hub as events_hub
-from dashboard.events.disconnects import DisconnectWatcher
 from dashboard.events.hub import ACCOUNTS_CHANNEL, Hub, HubFull
 from dashboard.events.sse import EventStream
 from dashboard.server import memory
@@ -215,20 +213,6 @@ def test_event_hub_detects_disconnects_when_file_descriptors_are_reused(hub: Hub
         hub.unsubscribe(box, server)
         server.close()
     assert hub.streams == 0
-
-
-def test_disconnect_watcher_survives_the_listener_reusing_a_closed_sockets_fd(hub: Hub) -> None:
-    client, server = socket.socketpair()
-    ear, bell = socket.socketpair()
-    number, sockets, box = server.fileno(), DisconnectWatcher(), hub.subscribe(ADA, "")
-    with client, ear, bell:
-        sockets.watch(server, WeakMethod(box.abort))
-        sockets.wait(0, None)
-        server.close()
-        os.dup2(ear.fileno(), number)
-        sockets.wait(0, number)
-        os.close(number)
-    sockets.close()
 
 
 def test_account_change_ends_only_that_users_event_streams(hub: Hub) -> None:

@@ -88,7 +88,7 @@ def test_every_end_of_a_migration_wakes_a_waiting_backup(user: User, end: Callab
     assert claimed() == []
     cancel(cancelled, "Cancelled.")
     listener = Listener(WAKE)
-    listener.poll()
+    until(lambda: listener.poll()[1], "it listens")
     end(migration)
     until(lambda: listener.poll()[0], "the workers are woken")
     listener.close()

@@ -48,7 +48,7 @@ def test_queue_listener_gets_notifies_and_reports_possible_misses_after_reconnec
     enqueue: Enqueue,
 ) -> None:
     listener = Listener("pgbr_jobs")
-    assert listener.poll() == ([], True)
+    until(lambda: listener.poll() == ([], True), "it listens")
     enqueue()
     assert until(lambda: listener.poll()[0], "the notification arrives") == [("pgbr_jobs", "backup")]
     with connection.cursor() as cursor:

@@ -84,6 +84,7 @@ def test_restored_metadata_database_reruns_no_jobs_and_loses_no_backups(
     assert BackupJob.objects.get(id=running).status == "running"
     worker = QueueProcess(ProcessIdentity("a new worker", "restore", 5))
     in_a_thread(worker.run_once)
+    worker._listener.close()
 
     assert worker.running == {}
     assert RestoreJob.objects.get(id=waiting).status == "cancelled"
