@@ -21,8 +21,12 @@ from pgbr.util.text import quote_identifier
 PUBLIC = ""
 PRIVILEGES = ("CONNECT", "CREATE", "TEMPORARY")
 LIBRARY_LISTS = frozenset({"local_preload_libraries", "session_preload_libraries"})
-# The stored value of these is a list of quoted names. See variable_is_guc_list_quote in dumputils.c.
-QUOTED_LISTS = LIBRARY_LISTS | {"search_path", "temp_tablespaces"}
+# The plugins that logical decoding may use. Sessions do not load them, so they need not be installed.
+OUTPUT_PLUGINS = "output_plugin_libraries"
+# The stored value of these is a list of quoted names. See variable_is_guc_list_quote in dumputils.c,
+# whose other entries cannot be set for a database or a role.
+IDENTIFIER_LISTS = frozenset({"search_path", "temp_tablespaces"})
+QUOTED_LISTS = LIBRARY_LISTS | IDENTIFIER_LISTS | {OUTPUT_PLUGINS}
 LIST_ITEM = re.compile(r'"((?:[^"]|"")*+)"|([^,\s]+)')
 UNDECODED_BYTE = re.compile("[\0\ud800-\udfff]")
 MAX_ENTRY_CHARS = 1 << 20
@@ -171,11 +175,14 @@ def _stored_settings(role: str, stored: object) -> Settings:
     for name, value in stored.items():
         values: tuple[str, ...] = (str(value),)
         if name.lower() in QUOTED_LISTS:
-            fold = str if name.lower() in LIBRARY_LISTS else str.lower
-            items = LIST_ITEM.findall(str(value))
-            values = tuple(fold(bare) or quoted.replace('""', '"') for quoted, bare in items)
+            values = _split_list(name, str(value))
         found.append(_setting(role, name, values))
     return {setting.key: setting for setting in found}
+
+
+def _split_list(name: str, stored: str) -> tuple[str, ...]:
+    fold = str.lower if name.lower() in IDENTIFIER_LISTS else str
+    return tuple(fold(bare) or quoted.replace('""', '"') for quoted, bare in LIST_ITEM.findall(stored))
 
 
 def from_manifest(database: Mapping[str, Any]) -> DatabaseSettings:
@@ -264,7 +271,11 @@ def _named_grants(statement: list[Token]) -> list[tuple[str, str]]:
 
 def _add_setting(state: DatabaseSettings, role: str, tokens: list[Token]) -> None:
     values = tuple(token.value for token in tokens[2:] if token.kind == "text")
-    setting = _setting(role, tokens[0].value, values)
+    name = tokens[0].value
+    # A pg_dump that is older than this setting writes its stored value as one string.
+    if name.lower() == OUTPUT_PLUGINS and len(values) == 1 and not {",", '"'}.isdisjoint(values[0]):
+        values = _split_list(name, values[0])
+    setting = _setting(role, name, values)
     state.settings[setting.key] = setting
 
 

@@ -73,3 +73,24 @@ def test_database_settings_from_a_manifest_are_quoted_and_malformed_ones_ignored
     section: dict[str, Any], expected: list[str]
 ) -> None:
     assert statements(from_manifest({"owner": "ada", **section})) == expected
+
+
+@pytest.mark.parametrize(
+    ("written", "expected"),
+    [
+        ("'pgoutput', 'Wal2Json'", "'pgoutput', 'Wal2Json'"),
+        ("'/my plugins/One'", "'/my plugins/One'"),
+        # A pg_dump that does not know the setting writes its stored value.
+        ("""'pgoutput, "Wal2Json"'""", "'pgoutput', 'Wal2Json'"),
+        ("""'"/my plugins/One"'""", "'/my plugins/One'"),
+        ("""'""'""", "''"),
+    ],
+)
+def test_output_plugins_are_a_list_whichever_pg_dump_wrote_them(written, expected):
+    found = archive(f"ALTER DATABASE shop SET output_plugin_libraries TO {written};")
+    assert statements(found) == [f'ALTER DATABASE "t" SET "output_plugin_libraries" TO {expected};']
+
+
+def test_output_plugins_in_a_manifest_keep_their_case():
+    found = from_manifest({"owner": "ada", "settings": {"output_plugin_libraries": "pgoutput, Wal2Json"}})
+    assert found.settings["", "output_plugin_libraries"].values == ("pgoutput", "Wal2Json")
