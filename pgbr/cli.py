@@ -15,6 +15,7 @@ from itertools import takewhile
 from pgbr import __version__, help_text, invocation
 from pgbr.command_names import BY_NAME, module_of, split_name
 from pgbr.command_table import SUBJECTS
+from pgbr.postgres.client.mask import masker, passwords_in_arguments
 
 SETTINGS_MODULE = "pgbr.settings"
 HELP_FLAGS = {"-h", "--help", "--help-all"}
@@ -26,6 +27,7 @@ def main() -> None:
     # At the default of 700, collections take a fifth of the time that importing Django and migrating need.
     gc.set_threshold(10_000)
     invocation.record_command()
+    _mask_passwords_in_errors()
     words = sys.argv[1:] or ["help"]
     if words[0] == "help" and words[1:] and not words[1].startswith("-"):
         words = [*words[1:3], "--help"]
@@ -50,6 +52,13 @@ def main() -> None:
         sys.exit(launcher.main(*arguments))
     else:
         _run(name, arguments, flags)
+
+
+def _mask_passwords_in_errors() -> None:
+    """Keep the command line's passwords out of stderr, because errors quote rejected arguments."""
+    if secrets := passwords_in_arguments(sys.argv[1:]):
+        mask, write = masker(secrets), sys.stderr.write
+        sys.stderr.write = lambda text: write(mask(text))  # type: ignore[method-assign]
 
 
 def _run(name: str, arguments: list[str], flags: set[str]) -> None:

@@ -41,7 +41,23 @@ class _Documented(BaseCommand):
             if entry.waits and subcommand == entry.name:
                 _wait_by_default(parser)
             _add_short_help(parser, entry)
+        if "--url" in parser._option_string_actions:
+            _suggest_url_option(parser)
         return parser
+
+
+def _suggest_url_option(parser: ArgumentParser) -> None:
+    """Make a usage error that quotes a connection string name the option that accepts one."""
+    from pgbr.postgres.client.connection.user_input import is_connection_string
+
+    fail = parser.error
+
+    def error(message: str) -> NoReturn:
+        if is_connection_string(message):
+            message += "\nTo give a connection string, pass `--url -` and write it to stdin."
+        fail(message)
+
+    parser.error = error  # type: ignore[method-assign]
 
 
 def _wait_by_default(parser: ArgumentParser) -> None:

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from urllib.parse import quote, quote_plus
 
 MASK = "••••"
 # Shorter secrets occur inside ordinary words, so masking them would ruin the log and protect nothing.
 MIN_SECRET_CHARS = 3
+# The text before a password, and the password, in arguments that NUL separates. A value without a clear end
+# includes the rest of its argument.
+ARGUMENT_PASSWORDS = (
+    re.compile(r"((?<=://)[^:/\0]+:|//:)([^\0]+)@"),
+    re.compile(r"((?:password|pwd)\s*=|--password\0(?!-))([^\0]+)", re.IGNORECASE),
+)
+MAX_EXCERPT_CHARS = 200  # Messages shorten a value to less than this.
 
 
 def mask_secrets(text: str, secrets: Iterable[str]) -> str:
@@ -28,3 +36,22 @@ def masker(secrets: Iterable[str]) -> Callable[[str], str]:
         return text
 
     return mask
+
+
+def passwords_in_arguments(arguments: Iterable[str]) -> set[str]:
+    """Return the secrets that hide a command line's passwords wherever a message quotes or shortens it.
+
+    Each includes the text before the password, as in "ada:secret" or "password=secret". A password such as
+    "postgres" is therefore not masked elsewhere, which would reveal it.
+    """
+    line = "\0".join(arguments)
+    secrets = set()
+    for pattern in ARGUMENT_PASSWORDS:
+        for before, password in pattern.findall(line):
+            whole = before.replace("\0", " ") + password
+            for end in (*range(len(before) + 1, MAX_EXCERPT_CHARS), len(whole)):
+                secret = whole[:end]
+                escaped = repr(secret)[1:-1]
+                # repr() escapes a single quote only in a text that also has a double quote.
+                secrets |= {secret, secret.lower(), escaped, escaped.replace("'", "\\'")}
+    return secrets
