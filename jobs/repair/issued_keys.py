@@ -50,11 +50,7 @@ def overtaken_after(
 
     `source` and `now` are the last numbers that it had issued.
     """
-    bounds = [bound for bound in (source, _position_before_next_use(key, starts or ())) if bound is not None]
-    if not bounds:
-        return None
-    highest = min(bounds)
-    lowest = highest if starts is None or source is None else highest - key.margin
+    lowest, highest = _position_in_source(key, source, now, starts)
     reached = old.numbers_of(live.table.oid, key, range(lowest + 1, now + 1))
     if not reached:
         return None
@@ -79,13 +75,30 @@ def _has_key(session: Session, live: Description, key: SequenceColumn, numbers: 
         return False
 
 
-def _position_before_next_use(key: SequenceColumn, starts: Sequence[Start]) -> int | None:
-    """Return the position from which the first nextval() that was logged after the source went on."""
+def _position_in_source(
+    key: SequenceColumn, source: int | None, now: int, starts: Sequence[Start] | None
+) -> tuple[int, int]:
+    """Return the lowest and highest position that the sequence may have had, or `now` without evidence."""
+    lowest = highest = now
+    if source is not None:
+        highest = source
+        lowest = source if starts is None else source - key.margin
     if not starts:
-        return None
+        return lowest, highest
+    # The first nextval() that is logged after the source shows from where the sequence went on.
     first = starts[0]
-    if first.next_commit_at:
-        return first.value - key.margin if first.is_called else None
-    if first.following is not None and first.following > first.value:
-        return first.following - key.margin
-    return None
+    if first.next_commit_at is None:
+        if first.following is not None and first.following > first.value:
+            highest = min(highest, first.following - key.margin)
+    elif first.is_called:
+        lowest = min(lowest, first.value - key.margin)
+        if not _may_have_been_set(key, first, now):
+            highest = min(highest, first.value - key.margin)
+    return min(lowest, highest), highest
+
+
+def _may_have_been_set(key: SequenceColumn, start: Start, now: int) -> bool:
+    """Return whether the sequence went on from exactly this value, as after setval() or ALTER SEQUENCE."""
+    if start.following is None:
+        return now == start.value
+    return start.following in (start.value, start.value + key.margin)

@@ -128,6 +128,16 @@ def test_post_does_not_pass_to_the_user_who_got_an_imported_key(repairs, kind, o
     assert shop.run(AUTHORS) == ["cy: cy"]
 
 
+def test_imported_key_is_in_doubt_if_the_sequence_was_idle(repairs, monkeypatch):
+    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)
+    shop = repairs.start(IMPORTED)
+    mistake = shop.commit("DELETE FROM posts")
+    shop.run(f"{DELETE_ANN}; {STRANGER}")
+    shop.run("SELECT setval('users_id_seq', 5000)")
+    repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run(AUTHORS) == ["cy: cy"]
+
+
 @pytest.mark.parametrize("when", ["with-the-posts", "later"])
 def test_imported_key_is_in_doubt_although_the_wal_has_no_record_of_its_issue(repairs, when):
     shop = repairs.start("SELECT")  # Without a checkpoint after the import, 51 is among the logged numbers.
@@ -147,3 +157,13 @@ def test_posts_of_the_newest_users_return_without_reading_the_users(repairs, mon
     monkeypatch.setattr(KeyEvidence, "_add_with_digests", lambda *_: pytest.fail("It read the users again."))
     repairs.repair(*each(mistake))
     assert shop.run("SELECT title FROM posts ORDER BY 1") == ["a", "b"]
+
+
+def test_harmless_setval_casts_no_doubt_on_the_newest_users(repairs, monkeypatch):
+    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)  # The setval is then the first record.
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100)")
+    mistake = shop.commit("DELETE FROM posts")
+    shop.run(SET_BACK)
+    shop.run(f"{STRANGER}; UPDATE users SET name = 'renamed'")
+    repairs.repair(*each(mistake))
+    assert shop.run(AUTHORS) == ["a: renamed"]
