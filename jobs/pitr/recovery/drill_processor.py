@@ -146,6 +146,8 @@ def _run_drill(
         report.lines.append(
             f"recovered to {format_time(at)} in {format_duration(time.monotonic() - started)}"
         )
+        # These concern the whole server, so they are not repeated for each database.
+        report.warnings += [one for one in recovered.route.warnings if one not in report.warnings]
         samples = list(_dump_databases(job, recovered, report, folder, control))
     amount = _compare_samples(job, samples, recovered.server.major, report, folder, control)
     route, seconds = recovered.route, time.monotonic() - started

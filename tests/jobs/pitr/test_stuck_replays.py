@@ -150,7 +150,7 @@ def test_old_wal_is_replayed_by_a_downloaded_release_that_nothing_else_uses(
     request_pitr_drill(old.server)
     row = complete_queued()
     assert row.proof == "proven"
-    assert f"shop: {REPLACED}" in row.warnings
+    assert row.warnings == [REPLACED]
 
     path = old.source.cluster.data.with_name("recovered")
     said = call("recover_server", "shop", "--at", str(end), "--to", str(path))
