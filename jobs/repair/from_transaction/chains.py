@@ -24,6 +24,11 @@ ANALYZE commits;
 DELETE FROM steps WHERE NOT EXISTS (SELECT FROM commits WHERE commits.xid = steps.xid);
 ANALYZE steps
 """
+# The WAL does not say where a row moved. Another transaction may have moved it to a partition whose steps are
+# not loaded or not logged, so its next insert can be a different row. Such a move therefore ends the chain.
+END_UNSELECTED_MOVES = """
+UPDATE steps SET moves = false FROM commits WHERE moves AND commits.xid = steps.xid AND NOT is_selected
+"""
 # LIMIT forces an index lookup. A join would read all of "links" for each version in a long chain.
 FOLLOW = """
 CREATE UNLOGGED TABLE links AS SELECT previous, lsn FROM (
@@ -63,6 +68,7 @@ def follow(session: Session, folder: Path, files: Collection[str]) -> None:
     """Create "chains" from the files "steps" and "commits" in the server's `folder`."""
     positions.load_steps(session, folder / "steps", files)
     session.execute(sql.SQL(KEEP_COMMITTED).format(path=str(folder / "commits")))
+    session.execute(END_UNSELECTED_MOVES)
     session.execute(positions.JOIN_MOVES)
     session.execute(FOLLOW)
 

@@ -74,13 +74,15 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
     In each round, l is the row so far, and o and n are the forms of the next change (c). LIMIT forces an
     index lookup. `pgbr_between` says that the first conflict was not with the live row.
     """
+    # A move by another transaction looks like a delete, and without a key nothing finds the row afterwards.
+    may_move_unseen = staged.live.table.kind == "p" and not staged.live.key
     reason = f"""CASE
         WHEN c.pgbr_reason IS NOT NULL THEN c.pgbr_reason
         WHEN n.pgbr_n IS NULL THEN CASE
             WHEN l.pgbr_tid IS NOT NULL AND NOT {same_text("l", "o", staged.names)} THEN {_taken(staged)}
         END
         WHEN c.pgbr_displaced THEN '{reasons.MIXED}'
-        WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL THEN NULL
+        WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL AND NOT (c.pgbr_mixed AND {may_move_unseen}) THEN NULL
         ELSE {matching.conflict_reason(staged, later_columns=())} END"""
     clashing = matching.clashing_columns(staged)
     values = ", ".join(matching.final_value(staged, name) for name in staged.names)
