@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from itertools import permutations
 
-from jobs.repair.rows import catalog, counters, edits, reused_keys, staying
+from jobs.repair.rows import catalog, counters, edited_keys, edits, reused_keys, staying
 from jobs.repair.rows.catalog import Reference, as_text
 from jobs.repair.rows.column_names import name_argument
 from jobs.repair.rows.column_types import FLOATS
@@ -88,6 +88,7 @@ def _identity_cautions(
     name = staged.live.name
     if not policy.trust_keys:
         yield from reused_keys.replacement_warnings(session, staged)
+    yield from edited_keys.warnings(session, staged, counts)
     if counts.inserted:
         yield from staying.warnings(session, staged)
     if counts.has_changes and name in policy.repaired_before:

@@ -18,6 +18,7 @@ from jobs.repair.rows import (
     catalog,
     columns,
     counters,
+    edited_keys,
     edits,
     groups,
     reused_keys,
@@ -137,8 +138,9 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
             if not report.has_changes:  # Skipping all rows must not count as an Undo.
                 policy = replace(policy, skip_conflicts=False)
             report = _refuse_conflicts(session, tables, report, policy)
-            for staged in tables:
+            for staged, counts in zip(tables, report.tables, strict=True):
                 report.warnings.extend(fit_warnings(staged))
+                report.warnings.extend(edited_keys.warnings(session, staged, counts))
                 rename_skipped_columns(session, following, staged)
             kept = _write(session, tables, references, report, following, is_locked=True)
             if journal.is_restored:
