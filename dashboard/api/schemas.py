@@ -127,6 +127,7 @@ class RepairCounts(BaseModel):
     change_times: dict[str, list[str]] = Field({}, description="By table, columns to pass as `keep_columns`.")
     needed: list[str] = Field([], description="Tables with conflicts in rows that others may depend on.")
     doubted: list[str] = Field([], description="Tables with conflicts, in which keys may have been reused.")
+    dependent: list[str] = Field([], description="Tables whose rows to delete may belong to skipped rows.")
 
 
 class UndoCounts(RepairCounts):

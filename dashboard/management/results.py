@@ -168,6 +168,8 @@ def _apply_advice(view: JobView, advice: Advice) -> list[str]:
     apply = printable(f"{command('repair')} {shlex.quote(view.database)} --apply {view.id} {advice.options}")
     if not advice.can_apply:
         step = "To see the remaining conflicts" if advice.keep_columns else "After resolving them"
+        if advice.without_inserts:
+            step = "To keep all inserted rows and revert the rest"
         return ["  " + printable(f"Nothing was changed. {advice.against_skipping} {step}, run `{apply}`.")]
     options = "`--table`, `--column`, `--only` or `--where`"
     selections = ("columns", "groups", "added_selections")

@@ -145,6 +145,8 @@ class Decision:
         if self.has_choice:
             self._ids = set(data.getlist("group"))
             self._ids.update(part.id for part in self.parts if part.table in data.getlist("table"))
+        if "keep_inserts" in data:
+            self._ids = self._ids - {part.id for part in self.parts if part.kind == "inserted"}
         self._remedies = []
         for name in REMEDIES:
             self._remedies += [(name, value) for value in data.getlist(name)]

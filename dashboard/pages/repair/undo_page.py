@@ -16,6 +16,7 @@ from dashboard.pages.common.views import USER_ERRORS, render_page
 from dashboard.pages.restore.base_admin import can_redo, can_undo, format_expiry
 from jobs.metadata.sql import sanitize_text
 from jobs.models import RestoreJob
+from jobs.repair.rows.advice import Advice
 from jobs.repair.rows.report import HasConflicts, RepairReport
 from jobs.undo import operations
 from pgbr.util.text import pluralize
@@ -99,6 +100,7 @@ def reverse_view(
         until=format_expiry(row),
         form=form,
         report=report,
+        advice=report and Advice(report),
         has_choices=report is not None or any(bound.value() for bound in form),
         wrong=wrong,
         back=back,

@@ -29,6 +29,14 @@ ADJUST_ADVICE = (
 SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
 ONLY_DELETES = "Do not skip the conflicts: the repair would delete rows, and bring nothing back."
 LEAVES_OUT = "Do not skip the conflicts: other rows may depend on those of {} that would be left out."
+SPLITS = (
+    "Do not skip the conflicts: inserted rows would stay, but rows of {} that may belong to them would be "
+    "deleted."
+)
+INSTEAD_OF_SPLITTING = (
+    "Instead of skipping, delete the inserted rows that have conflicts, or leave them and their related rows "
+    "out with `--where`."
+)
 KEEP_TIME = "Keep the later value of {}, which only records when the row was last changed."
 # These conflicts keep a row that the mistake inserted, so nothing was to come back for them.
 OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.REFERRED_TO)
@@ -66,7 +74,24 @@ class Advice:
             return ONLY_DELETES
         if report.needed:
             return LEAVES_OUT.format(format_names(report.needed))
+        if report.dependent:
+            return SPLITS.format(format_names(report.dependent))
         return ""
+
+    @property
+    def without_inserts(self) -> list[str]:
+        """The options that revert only a preview's other changes, if skipping would split inserted rows."""
+        kinds = {group.kind for group in self.report.groups if group.rows > group.unchanged}
+        if not (self.report.dependent and "inserted" in kinds):
+            return []
+        return [f"--only={kind}" for kind in sorted(kinds - {"inserted"})]
+
+    @property
+    def instead_of_splitting(self) -> str:
+        """The ways to keep inserted rows together with those that belong to them."""
+        if not self.without_inserts:
+            return INSTEAD_OF_SPLITTING
+        return f"{INSTEAD_OF_SPLITTING} To keep all inserted rows, use `{' '.join(self.without_inserts)}`."
 
     @property
     def options(self) -> str:
@@ -77,7 +102,7 @@ class Advice:
         if self.can_apply and self.remaining:
             words.append("--skip-conflicts")
         elif not self.can_apply:
-            words.append("--preview")
+            words += [*self.without_inserts, "--preview"]
         return shlex.join(words)
 
     @property

@@ -13,11 +13,12 @@ from jobs.repair.rows import catalog, reasons
 from jobs.repair.rows.advice import CHANGE_TIME, COUNT
 from jobs.repair.rows.catalog import LiveColumn, Reference
 from jobs.repair.rows.column_names import name_pattern
-from jobs.repair.rows.column_types import is_number
+from jobs.repair.rows.column_types import INTEGER_BITS, is_number
 from jobs.repair.rows.conflicts import conflicting_rows
 from jobs.repair.rows.counters import changed_counters
 from jobs.repair.rows.links import read_links
 from jobs.repair.rows.report import HOLDS_VALUE, MAX_SAMPLES, RepairReport, Sample
+from jobs.repair.rows.sets import hashed_joins
 from jobs.repair.rows.staging import Staged, has_rows
 from jobs.repair.rows.summary import decode_values, sample_values
 from jobs.restore.tables.batches import run_together
@@ -111,6 +112,54 @@ def _pairs_by_path(staged: Staged) -> Iterator[str]:
             path = f'{quote_identifier(column.name)}::text COLLATE "C"'
             yield f"""{skipped} p JOIN {staged.plan} c ON starts_with(c.{path}, p.{path})
                 WHERE p.{path} NOT IN ('', c.{path}) AND c.pgbr_action IN ('insert', 'update')"""
+
+
+def dependent_tables(session: Session, tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:
+    """Yield the tables in which skipping deletes rows that may belong to an inserted row with a conflict.
+
+    Any row of another table may, because nothing shows a reference such as MediaWiki's "tt:42".
+    """
+    counted = list(zip(tables, report.tables, strict=True))
+    deleting = [staged for staged, counts in counted if counts.deleted]
+    if not (deleting and report.conflicts):
+        return
+    with hashed_joins(session):
+        results = run_together(session, [f"SELECT EXISTS {_kept_inserts(staged)}" for staged in tables])
+        keeping = [staged for staged, result in zip(tables, results, strict=True) if result.rows[0][0]]
+        if len(keeping) == 1 and keeping[0] in deleting:
+            pairs = _pairs_in_table(session, keeping[0])
+            if not any(has_rows(session, rows) for rows in pairs):
+                deleting.remove(keeping[0])
+    if keeping:
+        yield from (staged.live.name for staged in deleting)
+
+
+def _kept_inserts(staged: Staged) -> str:
+    """Return a subquery for the inserted rows with conflicts. A set may show such a row as an update."""
+    return f"""(SELECT p.* FROM {staged.plan} p JOIN {staged.new} n USING (pgbr_n)
+        WHERE p.pgbr_conflict IS NOT NULL AND (p.pgbr_action = 'delete' OR n.pgbr_replaces))"""
+
+
+def _pairs_in_table(session: Session, staged: Staged) -> Iterator[str]:
+    """Yield the joins of kept rows with the deleted ones that hold their key, as a reply does its post's."""
+    oid, key = staged.live.table.oid, staged.live.key
+    pairs: list[tuple[Sequence[str], Sequence[str]]] = []
+    explained = set(key)
+    for child, parent in read_links(session).references:
+        if child.table == oid:
+            explained.update(child.columns)
+        if child.table == parent.table == oid:
+            pairs.append((child.columns, parent.columns))
+    types = {
+        one.name: "integer" if one.base_type in INTEGER_BITS else one.base_type for one in staged.columns
+    }
+    for name in types.keys() - explained:
+        if len(key) == 1 and types[name] == types[key[0]]:
+            pairs.append(([name], key))
+    for child_columns, parent_columns in pairs:
+        yield f"""{_kept_inserts(staged)} p JOIN {staged.plan} c
+            ON {catalog.as_text("c", child_columns)} = {catalog.as_text("p", parent_columns)}
+            WHERE c.pgbr_action = 'delete' AND c.pgbr_conflict IS NULL"""
 
 
 def count_warnings(session: Session, tables: Sequence[Staged]) -> Iterator[str]:

@@ -59,6 +59,7 @@ from jobs.restore.tables.transaction import begin
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.util.text import format_names
 
 # Compiling the large generated expressions takes longer than it saves.
 SETTINGS = f"{TEXT_SETTINGS}; SET jit = off; SET work_mem = '32MB'; SET default_statistics_target = 10"
@@ -66,6 +67,7 @@ SKIPPING_RISKS = (
     "Totals that triggers derive from skipped rows may be wrong, and rows that refer to them without a "
     "foreign key, such as by a path, may point to another row."
 )
+SPLIT = " The deleted rows of {} may have belonged to skipped ones. If so, take this change back."
 
 
 def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> RepairReport:
@@ -86,6 +88,8 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         for position in positions_to_reach(session, tables, changes.sequences, changes.issued):
             report.sequence_statements.append(advancing_statement(session, position))
         report.warnings.extend(_skipping_risks(report))
+        if report.dependent:
+            report.warnings.append(Advice(report).instead_of_splitting)
         session.execute("ROLLBACK")
     return replace(report, nearby=changes.nearby)
 
@@ -251,6 +255,7 @@ def _planned(
             if staged.distrusts_keys and counts.conflicts:
                 report.doubted.append(counts.name)
         advice_facts.add_column_facts(session, tables, references, report, can_adjust=policy.can_adjust)
+        report.dependent.extend(advice_facts.dependent_tables(session, tables, report))
         yield references, report
 
 
@@ -313,6 +318,8 @@ def _refuse_conflicts(
         return report
     if policy.skip_conflicts:
         skipped = " ".join([f"Skipped {report.conflict_text}.", *_skipping_risks(report)])
+        if report.dependent:
+            skipped += SPLIT.format(format_names(report.dependent))
         return _with_samples(
             session, tables, replace(report, warnings=[*report.warnings, skipped]), is_pending=False
         )

@@ -172,7 +172,8 @@ class RepairReport:
     `skipped_kept` counts the rows in `skipped`. `edited_columns` has, by table, the columns that
     `Policy.discard_edits` would have to name for all deleted rows to come back. `change_times` has, by table,
     the columns in conflict that only record when a row was last changed. Other rows may depend on those in
-    conflict in the tables that are `needed`. In the `doubted` ones, new rows may have taken old keys.
+    conflict in the tables that are `needed`. In the `doubted` ones, new rows may have taken old keys. The
+    rows to delete in the `dependent` ones may belong to inserted rows that stay because of a conflict.
 
     Only a preview has `groups`, `parts`, `nearby` and `sequence_statements`. A part has a table's deleted
     rows, its inserted rows, or the updates of one column. Unlike groups, parts are listed even if
@@ -202,6 +203,7 @@ class RepairReport:
     change_times: dict[str, list[str]] = field(default_factory=dict)
     needed: list[str] = field(default_factory=list)
     doubted: list[str] = field(default_factory=list)
+    dependent: list[str] = field(default_factory=list)
 
     @property
     def has_changes(self) -> bool:
@@ -269,6 +271,7 @@ class RepairReport:
             "change_times": self.change_times,
             "needed": self.needed,
             "doubted": self.doubted,
+            "dependent": self.dependent,
         }
 
     @classmethod
@@ -292,6 +295,7 @@ class RepairReport:
             change_times=values.get("change_times", {}),
             needed=values.get("needed", []),
             doubted=values.get("doubted", []),
+            dependent=values.get("dependent", []),
         )
 
 
