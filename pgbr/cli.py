@@ -57,7 +57,8 @@ def main() -> None:
 def _mask_passwords_in_errors() -> None:
     """Keep the command line's passwords out of stderr, because errors quote rejected arguments."""
     if secrets := passwords_in_arguments(sys.argv[1:]):
-        mask, write = masker(secrets), sys.stderr.write
+        mask = masker(secrets)
+        write = sys.stderr.write
         sys.stderr.write = lambda text: write(mask(text))  # type: ignore[method-assign]
 
 

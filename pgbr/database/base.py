@@ -26,8 +26,8 @@ from psycopg.pq import TransactionStatus
 
 # A connection in constant use is checked again after this long, between two transactions.
 RECHECK_SECONDS = 2.0
-# The longest waits for a response: to a health check or a new session's set-up, and to any other statement.
-CHECK_SECONDS, STATEMENT_SECONDS = 10.0, 600.0
+CHECK_SECONDS = 10.0  # The longest wait for a response to a health check, or to a new session's set-up.
+STATEMENT_SECONDS = 600.0  # The same for any other statement.
 
 # ALTER DATABASE and ALTER ROLE affect only new sessions, so an open session has to look them up. The most
 # specific entry applies, unless the connection options override it.

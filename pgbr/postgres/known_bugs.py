@@ -126,7 +126,8 @@ class ReplayDeadlock:
 
     @property
     def cause(self) -> str:
-        hangs, last_old = format_version(self.hangs), format_version(self.last_old)
+        hangs = format_version(self.hangs)
+        last_old = format_version(self.last_old)
         return f"PostgreSQL {hangs} can deadlock when it replays WAL from {last_old} or earlier."
 
 

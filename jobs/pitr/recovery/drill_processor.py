@@ -2,7 +2,7 @@
 
 It uses the code of a real recovery, so any failure, even of the worker's environment, fails the drill.
 Some drills first compare an incremental with a replay (see `drill_incrementals`). The last step decodes
-rows, and its failure is a problem of its own.
+rows, and a failure there is reported separately.
 """
 
 from __future__ import annotations

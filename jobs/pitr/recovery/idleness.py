@@ -21,7 +21,9 @@ class IdleWatch:
     """The activity of the server with the process `pid`. If it cannot be measured, `log` gets a warning."""
 
     def __init__(self, pid: int, data: Path, log: Callable[[str], object]) -> None:
-        self._pid, self._control_file, self._log = pid, data / "global" / "pg_control", log
+        self._pid = pid
+        self._control_file = data / "global" / "pg_control"
+        self._log = log
         self._sampled_at = time.monotonic()
         self._idle_samples = 0
         self._cpu_seconds = 0.0

@@ -51,7 +51,8 @@ def stored_wal(server: PitrServer, base: BaseBackup | None, end_lsn: int | None 
     """Describe the WAL from a base backup, if there is one, up to `end_lsn` or else up to now."""
     server = PitrServer.objects.get(pk=server.pk)  # The source may have been updated since the job began.
     first = last = parse_version(server.server_version)
-    is_standby, has_failed_over = server.is_standby, False
+    is_standby = server.is_standby
+    has_failed_over = False
     if base is not None:
         first = parse_version(base.backup.manifest_dict.get("server_version"))
         has_failed_over = WalTimeline.objects.filter(server=server, timeline__gt=base.timeline).exists()

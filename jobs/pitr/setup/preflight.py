@@ -118,7 +118,8 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         found += [wal_limit(facts, settings), *_incrementals(facts, settings), *_cautions(facts, own_slot)]
         found += [*standby.findings(facts), *check_programs(facts.major)]
         found += check_needs(needs, facts.major, settings.recovery_settings, database)
-        version, libraries = parse_version(facts.version), preloaded_libraries(settings.recovery_settings)
+        version = parse_version(facts.version)
+        libraries = preloaded_libraries(settings.recovery_settings)
         found += check_pairing(Wal(version, None if facts.in_recovery else version, needs, libraries))
         if owners and not facts.in_recovery:
             found.append(_missing_membership(role, owners, joinable))

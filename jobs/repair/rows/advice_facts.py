@@ -142,7 +142,8 @@ def _kept_inserts(staged: Staged) -> str:
 
 def _pairs_in_table(session: Session, staged: Staged) -> Iterator[str]:
     """Yield the joins of kept rows with the deleted ones that hold their key, as a reply does its post's."""
-    oid, key = staged.live.table.oid, staged.live.key
+    oid = staged.live.table.oid
+    key = staged.live.key
     pairs: list[tuple[Sequence[str], Sequence[str]]] = []
     explained = set(key)
     for child, parent in read_links(session).references:
@@ -150,9 +151,9 @@ def _pairs_in_table(session: Session, staged: Staged) -> Iterator[str]:
             explained.update(child.columns)
         if child.table == parent.table == oid:
             pairs.append((child.columns, parent.columns))
-    types = {
-        one.name: "integer" if one.base_type in INTEGER_BITS else one.base_type for one in staged.columns
-    }
+    types = {}
+    for column in staged.columns:
+        types[column.name] = "integer" if column.base_type in INTEGER_BITS else column.base_type
     for name in types.keys() - explained:
         if len(key) == 1 and types[name] == types[key[0]]:
             pairs.append(([name], key))
