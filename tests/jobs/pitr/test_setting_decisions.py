@@ -51,12 +51,15 @@ IRRELEVANT = {
     "It changes no value that a superuser reads.": """
         client_min_messages default_text_search_config escape_string_warning lo_compat_privileges
     """,
+    "It only refuses values. The sessions that decode rows disable it, and a superuser may too.": """
+        composite_type_mismatch
+    """,
     "It is a debugging aid.": """
         backtrace_functions debug_discard_caches debug_parallel_query force_parallel_mode jit_*
         *_auth_delay remove_temp_files_after_crash restart_after_crash send_abort_for_* trace_*
     """,
     "It names libraries or paths, so only a superuser's recovery settings can set it.": """
-        dynamic_library_path extension_control_path shared_preload_libraries
+        dynamic_library_path extension_control_path extension_destdir shared_preload_libraries
     """,
 }
 # The others come from the build or the control file, and cannot be set.
