@@ -69,6 +69,7 @@ def test_connection_string_without_its_option_names_the_option(program, argument
         "postgresql://ada:x@yz/x#yz@host/shop",
         "postgresql://ada@corp:xyz@host/shop",
         "postgresql://:x@host/shop",
+        "ada:xyz@host/shop",
         "postgresql://ada:x\\y'z@host/shop",
         "postgresql://ada:x\\y'z\"@host/shop",
         "--to=postgresql://host/shop?password=xyz&sslpassword=zyx",

@@ -13,6 +13,7 @@ MIN_SECRET_CHARS = 3
 # includes the rest of its argument.
 ARGUMENT_PASSWORDS = (
     re.compile(r"((?<=://)[^:/\0]+:|//:)([^\0]+)@"),
+    re.compile(r"(?<![^\0])([\w.-]+:)(?!//)([^\0]+)@"),  # without a scheme
     re.compile(r"((?:password|pwd)\s*=|--password\0(?!-))([^\0]+)", re.IGNORECASE),
 )
 MAX_EXCERPT_CHARS = 200  # Messages shorten a value to less than this.
