@@ -34,8 +34,9 @@ SPLITS = (
     "deleted."
 )
 INSTEAD_OF_SPLITTING = (
-    "Instead of skipping, delete the inserted rows that have conflicts, or leave them and their related rows "
-    "out with `--where`."
+    "Instead of skipping, first revert the later edits, which the table's history lists. Or delete the rows "
+    "with conflicts and their related rows yourself. To keep such a row, preview again, and leave it and its "
+    "related rows out with `--where`, as in {}<>VALUE."
 )
 KEEP_TIME = "Keep the later value of {}, which only records when the row was last changed."
 # These conflicts keep a row that the mistake inserted, so nothing was to come back for them.
@@ -86,12 +87,12 @@ class Advice:
             return []
         return [f"--only={kind}" for kind in sorted(kinds - {"inserted"})]
 
-    @property
-    def instead_of_splitting(self) -> str:
-        """The ways to keep inserted rows together with those that belong to them."""
+    def instead_of_splitting(self, column: str) -> str:
+        """Return the ways to keep inserted rows together. `column` identifies the rows with conflicts."""
+        ways = INSTEAD_OF_SPLITTING.format(column)
         if not self.without_inserts:
-            return INSTEAD_OF_SPLITTING
-        return f"{INSTEAD_OF_SPLITTING} To keep all inserted rows, use `{' '.join(self.without_inserts)}`."
+            return ways
+        return f"{ways} To keep all inserted rows, use `{' '.join(self.without_inserts)}`."
 
     @property
     def options(self) -> str:

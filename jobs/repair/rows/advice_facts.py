@@ -134,6 +134,12 @@ def dependent_tables(session: Session, tables: Sequence[Staged], report: RepairR
         yield from (staged.live.name for staged in deleting)
 
 
+def column_of_conflicts(tables: Sequence[Staged], report: RepairReport) -> str:
+    """Return TABLE.COLUMN for an example of `--where` that selects rows with conflicts."""
+    staged = next(one for one, counts in zip(tables, report.tables, strict=True) if counts.conflicts)
+    return name_pattern(staged.live.table.name, (staged.live.key or staged.names)[0])
+
+
 def _kept_inserts(staged: Staged) -> str:
     """Return a subquery for the inserted rows with conflicts. A set may show such a row as an update."""
     return f"""(SELECT p.* FROM {staged.plan} p JOIN {staged.new} n USING (pgbr_n)

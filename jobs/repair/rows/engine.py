@@ -89,7 +89,8 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
             report.sequence_statements.append(advancing_statement(session, position))
         report.warnings.extend(_skipping_risks(report))
         if report.dependent:
-            report.warnings.append(Advice(report).instead_of_splitting)
+            column = advice_facts.column_of_conflicts(tables, report)
+            report.warnings.append(Advice(report).instead_of_splitting(column))
         session.execute("ROLLBACK")
     return replace(report, nearby=changes.nearby)
 

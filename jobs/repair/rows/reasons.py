@@ -39,7 +39,7 @@ class Remedy(NamedTuple):
 
 KEEP = Remedy("Keep the later values with `--keep-column`.")
 CORRECT = Remedy("Correct these rows manually.", "You can skip them until then.")
-DELETE = Remedy("Delete those of these rows that you do not need.", "Skip the others.")
+DELETE = Remedy("Delete the rows with this conflict that you do not need.", "Skip the others.")
 TRUST = Remedy(
     "Download these rows, and enter them again in the application. Use `--trust-keys` only if each key still "
     "belongs to the same row.",

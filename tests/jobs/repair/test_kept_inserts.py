@@ -96,6 +96,29 @@ def test_the_other_advised_ways_remove_the_rest_of_an_import(repairs, way):
     assert shop.run("SELECT id - 10 FROM versions ORDER BY id") == kept
 
 
+@pytest.mark.parametrize("way", ["revert", "--where"])
+def test_the_advised_ways_work_with_a_foreign_key(repairs, way):
+    shop = repairs.start("""CREATE TABLE notes (id int PRIMARY KEY, title text);
+        CREATE TABLE note_versions (id int PRIMARY KEY, note_id int REFERENCES notes)""")
+    mistake = shop.commit("""INSERT INTO notes VALUES (2, 'new'), (3, 'new');
+        INSERT INTO note_versions VALUES (12, 2), (13, 3)""")
+    edit = shop.commit(EDIT)
+    preview = repairs.repair(*each(mistake), "--preview")
+    (warning,) = [text for text in preview.warnings if text.startswith("Instead of skipping")]
+    assert way in warning
+
+    if way == "revert":
+        repairs.repair(*each(edit))
+        repairs.repair("--apply", preview.id)
+    else:
+        example = re.search(r"as in (\S+)VALUE", warning)[1]
+        repairs.repair("--apply", preview.id, f"--where={example}2")
+
+    kept = [] if way == "revert" else [2]
+    assert shop.run("SELECT id FROM notes") == kept
+    assert shop.run("SELECT note_id FROM note_versions") == kept
+
+
 def test_job_that_skips_still_deletes_the_version_and_names_the_tables(repairs):
     job = repairs.repair("--apply", preview_of_notes(repairs).id, "--skip-conflicts")
     assert repairs.shop.run("SELECT id FROM versions") == [11]
