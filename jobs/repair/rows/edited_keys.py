@@ -52,8 +52,10 @@ def _count_missed(session: Session, staged: Staged) -> int:
         AND pgbr_n IN {numbers_of(staged, "inserted")}"""
     if not has_rows(session, gone):
         return 0
-    generated = _generated_columns(session, staged, gone)
-    if generated == staged.live.key:
+    # A row with another value in a partitioning column is already a conflict.
+    own_key = key_without_partitioning(session, staged.live) or staged.live.key
+    generated = _generated_columns(session, staged, own_key, gone)
+    if set(generated) >= set(own_key):
         return 0
     # An edit leaves the generated part of a key such as (tenant, id) as it is.
     ((rows,),) = session.execute(f"""SELECT count(*) FROM {gone}
@@ -61,13 +63,12 @@ def _count_missed(session: Session, staged: Staged) -> int:
     return int(rows)
 
 
-def _generated_columns(session: Session, staged: Staged, rows: str) -> list[str]:
+def _generated_columns(session: Session, staged: Staged, own_key: list[str], rows: str) -> list[str]:
     """Return the columns of the key that the server fills, or in which `rows` have an application's UUIDs."""
     live = staged.live
     oid = live.table.oid
     generated = {column.name for column in sequence_columns(session, oid)}
     generated.update(name for (name,) in session.execute(VOLATILE_DEFAULTS, [oid]))
-    own_key = key_without_partitioning(session, live) or live.key
     referring = {name for (name,) in session.execute(FOREIGN_KEY_COLUMNS, [oid])}
     # Several UUIDs in one key usually refer to other rows, even without foreign keys.
     if len(own_key) == 1 and own_key[0] not in referring:

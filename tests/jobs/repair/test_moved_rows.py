@@ -110,6 +110,16 @@ def test_only_a_key_that_people_can_edit_causes_the_warning(shop, columns, value
         assert (MAY_REMAIN in " ".join(report.warnings)) == warns
 
 
+def test_row_with_an_id_that_moved_to_another_partition_is_a_conflict_without_the_warning(shop):
+    shop.run("""CREATE TABLE t (id uuid DEFAULT gen_random_uuid(), day int, PRIMARY KEY (id, day))
+        PARTITION BY LIST (day); CREATE TABLE rest PARTITION OF t DEFAULT""")
+    changes = shop.mistake("INSERT INTO t (day) VALUES (1), (2)")
+    shop.run("UPDATE t SET day = 3 WHERE day = 1; DELETE FROM t WHERE day = 2")
+    report = shop.preview(changes)
+    assert [conflict.rows for conflict in report.conflicts] == [1]
+    assert MAY_REMAIN not in " ".join(report.warnings)
+
+
 def test_undo_warns_of_a_returned_row_whose_key_was_edited(shop):
     shop.run(f"{ROLES}; INSERT INTO roles VALUES (2, 'admin'), (3, 'admin')")
     shop.repair(shop.mistake("DELETE FROM roles"))
