@@ -19,12 +19,16 @@ from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.key_columns import SequenceColumn
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and the only values are numbers
 
 
 def highest_issued(key: SequenceColumn, source: int | None, starts: Sequence[Start]) -> int | None:
     """Return the highest number that the sequence is known to have passed, or None if it may be any."""
     was_altered = key.filenode != key.oid
-    if source is None and (was_altered or any(start.next_commit_at for start in starts)):
+    # An unused sequence may have been restarted. In the WAL, a renamed one looks unused too.
+    if not source and (was_altered or any(start.next_commit_at for start in starts)):
         return None
     positions = [source or 0]
     for start in starts:
@@ -51,23 +55,48 @@ def overtaken_after(
     `source` and `now` are the last numbers that it had issued.
     """
     lowest, highest = _position_in_source(key, source, now, starts)
-    reached = old.numbers_of(live.table.oid, key, range(lowest + 1, now + 1))
-    if not reached:
+    reached = old.numbers_of(live.table.oid, key, range(lowest + key.increment, now + 1, key.increment))
+    if not reached or not _shows_its_number(session, key, now):
         return None
     if max(reached) > highest:
         return lowest
-    # The WAL leaves open when these numbers were issued. Nearly always, they are just recent keys. They are
-    # suspect if a deleted one is in use again, or if the sequence is about to run into other rows.
-    if not key.is_plain or key.name != live.key[0]:
-        return None
-    deleted = old.deleted_among(live.table.oid, key, reached)
-    upcoming = [now + step * key.increment for step in range(1, LOGGED_AHEAD + 1)]
-    return lowest if _has_key(session, live, key, [*deleted, *upcoming]) else None
+    # The WAL leaves open when these numbers were issued. Nearly always, they are just recent keys.
+    if starts and _skipped_numbers(key, starts[0]):
+        return lowest
+    if key.is_plain and key.name == live.key[0]:  # Otherwise no index finds them.
+        deleted = old.deleted_among(live.table.oid, key, reached)
+        return lowest if _has_suspect_row(session, live, key, deleted) else None
+    return None
 
 
-def _has_key(session: Session, live: Description, key: SequenceColumn, numbers: list[int]) -> bool:
-    listed = ", ".join(map(str, numbers))
-    query = f"SELECT FROM {live.source} l WHERE {key.number('l')} IN ({listed}) LIMIT 1"
+def _shows_its_number(session: Session, key: SequenceColumn, number: int) -> bool:
+    """Return whether a key has its sequence's number, as INV-42 does, unlike a hash. In doubt, it has."""
+    if not key.is_formula:
+        return True
+    value = f"SELECT {key.formula(str(number))} AS {quote_identifier(key.name)}"
+    query = f"SELECT FROM ({value}) v WHERE {key.number('v')} = {number}"
+    try:
+        with session.transaction():
+            return bool(session.execute(query.encode()).rowcount)
+    except (errors.DataError, errors.ProgrammingError, errors.InternalError):
+        return True
+
+
+def _skipped_numbers(key: SequenceColumn, start: Start) -> bool:
+    """Return whether the sequence was set ahead, as people do once it has run into imported keys."""
+    return start.following is not None and start.following > start.value + key.margin
+
+
+def _has_suspect_row(session: Session, live: Description, key: SequenceColumn, deleted: set[int]) -> bool:
+    """Return whether a `deleted` key is in use again, or the sequence is about to run into other rows."""
+    # The statement reads the sequence after it has taken its snapshot, so no new row seems to be ahead.
+    position = f"(SELECT last_value FROM {'.'.join(map(quote_identifier, key.sequence))})"
+    number = key.number("l")
+    query = f"""
+        SELECT FROM {live.source} l WHERE {number} = ANY (ARRAY{sorted(deleted)}::bigint[]) UNION ALL
+        SELECT FROM {live.source} l WHERE {number} = ANY (ARRAY(
+            SELECT {position} + step * {key.increment} FROM generate_series(1, {LOGGED_AHEAD}) step))
+        LIMIT 1"""
     try:
         with session.transaction():
             return bool(session.execute(query.encode()).rowcount)

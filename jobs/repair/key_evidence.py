@@ -149,6 +149,8 @@ class KeyEvidence:
         with read_only_transaction(self._lock.require_target_session()) as session:
             for live, key in _ascending_sequences(session, changes):
                 source = _last_issued_in_source(changes, key)
+                if starts is None and source is None:  # The dump has it under another name.
+                    continue
                 highest = highest_issued(key, source, (starts or {}).get(key.filenode, []))
                 if highest is None:
                     continue

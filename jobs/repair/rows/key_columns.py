@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
 MAX_ROWS_READ = 10_000  # to judge a column, while writers may be waiting
 PERIOD = "^20[0-9]{2}([-/][0-9]+){0,2}$"  # as in 2026, 2026/27 or 2026-01-31
 # The sequences (s) that the columns (a) of some tables and their partitions own, or use in defaults (d).
@@ -62,6 +64,15 @@ class SequenceColumn(NamedTuple):
     def margin(self) -> int:
         """How far the position that nextval() logs is beyond the last number issued before that call."""
         return (LOGGED_AHEAD + self.cache) * self.increment
+
+    @property
+    def is_formula(self) -> bool:
+        """Whether the default computes a value from one number, as 'INV-' || nextval(...) does."""
+        return not self.is_plain and len(NEXTVAL.findall(self.default)) == 1
+
+    def formula(self, number: str) -> str:
+        """Return SQL for the text of the default's value, if the sequence issues this number."""
+        return f"({NEXTVAL.sub(f'(({number})::bigint)', self.default)})::text"
 
     def number(self, alias: str) -> str:
         """Return SQL for the number in a row's value. In a text such as INV-42, that is the last one."""

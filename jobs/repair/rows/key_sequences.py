@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -22,7 +21,7 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
+MAX_FIRST_GAP = 10
 MAX_AVERAGE_GAP = 1000
 MAX_NUMBERS_TRIED = 100_000
 
@@ -110,10 +109,11 @@ def _position_for(
     """Return the position that one column needs, if any. `source` is given if the sequence is behind it."""
     staged, column, first = written
     returning = _returning_rows(staged, column.name)
-    is_formula = not column.is_plain and len(NEXTVAL.findall(column.default)) == 1
-    if not (column.is_plain or is_formula):  # The values cannot be compared with the sequence, so any counts.
+    if not (
+        column.is_plain or column.is_formula
+    ):  # No value can be compared with the sequence, so any counts.
         return source
-    if is_formula:
+    if column.is_formula:
         highest = _highest_in_formula(session, written, source, limit)
         if highest is None:
             return None
@@ -121,15 +121,11 @@ def _position_for(
             return source
         is_next = f"{column.number('l')} = {highest + column.increment}"
         return source if _lowest_other(session, written, is_next) else _after(column, highest)
-    name = quote_identifier(column.name)
-    # setval() acts before its transaction commits, so the source's position may be behind the keys too.
-    if column.name in staged.live.key and column.increment > 0:
-        highest = _last_key_to_pass(session, written, source.value + 1 if source else first, limit)
-        if highest is not None:
-            return _after(column, highest) if identifies_rows(session, staged.live, column.name) else source
+    if column.increment > 0 and identifies_rows(session, staged.live, column.name):
+        return _position_for_id(session, written, source, limit)
     if source is None:
         return None
-    is_ahead = f"{name} BETWEEN SYMMETRIC {first} AND {source.value}"
+    is_ahead = f"{quote_identifier(column.name)} BETWEEN SYMMETRIC {first} AND {source.value}"
     if not session.execute(f"{returning} AND {is_ahead} LIMIT 1").rowcount:
         return None
     if not staged.live.key or staged.missing or identifies_rows(session, staged.live, column.name):
@@ -138,29 +134,61 @@ def _position_for(
     return source if _lowest_other(session, written, is_ahead) is None else None
 
 
-def _last_key_to_pass(session: Session, written: _Written, start: int, limit: int | None) -> int | None:
-    """Return the highest returning key from `start` on that the sequence seems to have issued, if any."""
+def _position_for_id(
+    session: Session, written: _Written, source: SequencePosition | None, limit: int | None
+) -> SequencePosition | None:
+    """Return a position past the returning IDs that the sequence had issued, and short of manual ones.
+
+    The evidence only gives a range for how far it had come. In that range, it stops before the longest gap.
+    """
+    staged, column, first = written
+    name = quote_identifier(column.name)
+    returning = f"SELECT {name}::numeric FROM ({_returning_rows(staged, column.name)}) r WHERE {name}"
+
+    def has_returning(low: int, high: int) -> bool:
+        return bool(session.execute(f"{returning} BETWEEN {low} AND {high} LIMIT 1").rowcount)
+
+    reached = source.last_issued if source else first - 1
+    # Keys that directly follow the sequence suggest that it had been set back even before the source.
+    if limit is None or (limit <= reached and has_returning(reached + 1, reached + MAX_FIRST_GAP)):
+        lowest = reached - column.margin
+        highest = _last_nearby_key(session, written, reached)
+    else:
+        highest = max(limit, reached)
+        lowest = highest - column.margin
+    if not has_returning(first, highest):
+        return None
+    lowest = max(lowest, first - 1)
+    in_sight = f"BETWEEN {lowest} AND {highest + MAX_AVERAGE_GAP * column.increment}"
+    query = f"""
+        SELECT number, free FROM (
+            SELECT number, COALESCE(lead(number) OVER (ORDER BY number), {column.maximum}) - number
+            FROM (SELECT {lowest} UNION {returning} {in_sight}
+                UNION SELECT {name} FROM {staged.live.source} l WHERE {name} {in_sight}) AS keys (number)
+        ) AS gaps (number, free)
+        WHERE number <= {highest} ORDER BY free DESC, number < {first} DESC, number DESC LIMIT 1"""
+    with suspended(session, restricted_tables(session, [staged.live.table]), FORCED_ROW_SECURITY):
+        ((best, free),) = session.execute(query.encode())
+    if source and best < reached < best + free - column.margin:  # No key is near the source's position.
+        return source
+    return _after(column, best) if best >= first else None
+
+
+def _last_nearby_key(session: Session, written: _Written, reached: int) -> int:
+    """Return the highest returning key that the sequence may have issued after `reached`, or else that.
+
+    A key far from all others is a placeholder, and another live row there starts a range of manual keys.
+    """
     staged, column, _ = written
     name = quote_identifier(column.name)
-    returning = _returning_rows(staged, column.name)
-    # A live row there is a manual one, so the sequence must stay below it.
-    end = _lowest_other(session, written, f"{name} >= {start}") or column.maximum
-    keys = f"SELECT {name}::numeric FROM ({returning}) r WHERE {name} >= {start} AND {name} < {end}"
-    # Whoever issued it, the very next number must not stay a duplicate.
-    if limit is not None and (limit >= start or not session.execute(f"{keys} AND {name} = {start}").rowcount):
-        ((highest,),) = session.execute(
-            f"SELECT max(number) FROM ({keys}) k (number) WHERE number <= {limit}"
-        )
-        return None if highest is None else int(highest)
-    # Without evidence, stop where the most numbers are free. A key far from all others is a placeholder.
+    end = _lowest_other(session, written, f"{name} > {reached}") or column.maximum
     ((highest,),) = session.execute(f"""
-        SELECT number FROM (
-            SELECT number, row_number() OVER w - 1, COALESCE(lead(number) OVER w, {end}) - number
-            FROM ({keys} UNION SELECT {start - 1}) k (number) WINDOW w AS (ORDER BY number)
-        ) AS keys (number, place, free)
-        WHERE number <= {start}::numeric + {MAX_AVERAGE_GAP * column.increment} * place
-        ORDER BY free DESC, number LIMIT 1""")
-    return highest if highest >= start else None
+        SELECT max(number) FROM (
+            SELECT {name}, row_number() OVER (ORDER BY {name}) FROM ({_returning_rows(staged, column.name)}) r
+            WHERE {name} > {reached} AND {name} < {end}
+        ) AS keys (number, place)
+        WHERE number <= {reached} + {MAX_AVERAGE_GAP * column.increment} * place""")
+    return reached if highest is None else int(highest)
 
 
 def _after(column: SequenceColumn, number: int) -> SequencePosition:
@@ -188,8 +216,8 @@ def _highest_in_formula(
     returning = _returning_rows(staged, column.name)
     last = source.value if source else first
     value = f"r.{quote_identifier(column.name)}::text"
-    formula = f"({NEXTVAL.sub('(pgbr_number::bigint)', column.default)})::text"
-    following = f"({NEXTVAL.sub('(pgbr_number::bigint + 1)', column.default)})::text"
+    formula = column.formula("pgbr_number")
+    following = column.formula("pgbr_number + 1")
     before_source = f"""
         SELECT max(pgbr_number)
         FROM generate_series({max(first, last - MAX_NUMBERS_TRIED)}, {last}) pgbr_number
