@@ -25,10 +25,10 @@ MIGRATION_TABLES = frozenset({
     "migrations", "schema_migrations", "SequelizeMeta",
 })  # fmt: skip
 REISSUED = (
-    "Some keys may have been issued again, because the database was replaced, a table was emptied or a "
-    "sequence was set back. The old rows with those keys are conflicts, and so are their children. To keep "
-    "them, download the skipped rows and insert them under new keys. Use `--trust-keys` only if each key "
-    "still belongs to the same row."
+    "Some keys may have been issued again, because the database was replaced, a table was emptied, or a "
+    "sequence was set back or reached imported keys. The old rows with those keys are conflicts, and so are "
+    "their children. To keep them, download the skipped rows and insert them under new keys. Use "
+    "`--trust-keys` only if each key still belongs to the same row."
 )
 DOUBTED = (
     "In {}, new rows may have taken old keys, because the table was emptied, lost most of its rows or had "
