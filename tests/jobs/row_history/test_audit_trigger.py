@@ -137,7 +137,8 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
 def test_old_rows_that_a_promoted_standby_did_not_log_are_reported(make_source, superuser):
     primary = make_source(18)
     sources.configure(primary, wal_keep_size="1GB", autovacuum="off")
-    run(primary, "CREATE TABLE notes (id int)", "CREATE TABLE pages (id int, body text STORAGE EXTERNAL)")
+    run(primary, "CREATE TABLE notes (id int)", "CREATE TABLE pages (id int, body text)")
+    run(primary, "ALTER TABLE pages ALTER body SET STORAGE EXTERNAL")
     with sources.standby_of(primary) as standby:
         database = register(superuser, "shop", standby.url(sources.SHOP), by=superuser)
         server = protect(database, superuser)
