@@ -23,7 +23,7 @@ from bench.report import Aim, Section, add_json_option, at_most, conclude
 from jobs.databases.registration import register
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.repair.enqueue import enqueue_repair
-from jobs.repair.source import State
+from jobs.repair.orders.source import State
 from jobs.requests.repair import build_backup_repair, read_repair_choices, until_state
 from jobs.undo.operations import drop_previous, undo
 from tests.proxy import Proxy

@@ -90,6 +90,7 @@ MOVED = {
     "jobs.processors.migration.MigrationProcessor": "jobs.migrate.processor.MigrationProcessor",
     "jobs.processors.restores.RestoresProcessor": "jobs.runtime.interface.KindProcessor",
     "jobs.queue.rows.Job": "jobs.queue.job.Job",
+    "jobs.repair.stored.purge_expired": "jobs.repair.previews.stored.purge_expired",
     "jobs.rerunning.Unconfirmed": "jobs.history.rerun.Unconfirmed",
     "jobs.rerunning.rerun_job": "jobs.history.rerun.rerun_job",
     "jobs.restore.reconcile.reconcile_finished_jobs": "jobs.undo.reconcile.reconcile_finished_jobs",

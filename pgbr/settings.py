@@ -257,7 +257,7 @@ UPKEEP_DUTIES = [
     ("schedules.copies.plan_missing_copies", "planning", 30.0),
     ("jobs.runtime.scratch.sweep_orphans", "slow", 60.0),
     ("jobs.catalog.uploads.store.purge_expired", "slow", 300.0),
-    ("jobs.repair.stored.purge_expired", "slow", 300.0),
+    ("jobs.repair.previews.stored.purge_expired", "slow", 300.0),
     ("jobs.catalog.deletion.delete_due", "slow", 60.0),
     ("jobs.catalog.expiry.trash_expired", "slow", 300.0),
     ("jobs.catalog.trash.delete_expired", "slow", 300.0),

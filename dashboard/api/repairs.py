@@ -21,8 +21,8 @@ from jobs.errors import InvalidValue
 from jobs.models import BackupJob, PitrServer
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server
-from jobs.repair.order import REPAIR_FIELDS
-from jobs.repair.permissions import download_skipped, find_repair, view_rows
+from jobs.repair.checks.permissions import download_skipped, find_repair, view_rows
+from jobs.repair.orders.order import REPAIR_FIELDS
 from jobs.requests import repair
 from jobs.requests.approval import check_order
 from jobs.requests.build import MAX_KEY_CHARS

@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema, create_model
 
 from dashboard.api.messages import in_api_terms
 from jobs.kinds import BY_NAME
-from jobs.repair.rows.nearby import Relation
+from jobs.repair.engine.model.nearby import Relation
 from pgbr.postgres import options
 from pgbr.postgres.dump.options import FIELDS as DUMP_FIELDS
 

@@ -14,10 +14,10 @@ from jobs.errors import ServiceError
 from jobs.history.listing import JobView
 from jobs.kinds import ROW_HISTORY
 from jobs.models.history import Status
-from jobs.repair.order import recorded_report
-from jobs.repair.permissions import RowValues, find_repair, view_rows
-from jobs.repair.rows.reasons import for_display
-from jobs.repair.rows.report import CommonValue, Group, Sample
+from jobs.repair.checks.permissions import RowValues, find_repair, view_rows
+from jobs.repair.engine.model.reasons import for_display
+from jobs.repair.engine.model.report import CommonValue, Group, Sample
+from jobs.repair.orders.order import recorded_report
 from jobs.row_history.stored import StoredHistory, find_history, view_history
 from pgbr.logs import escape_controls
 

@@ -8,8 +8,8 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from dashboard.management.repeated_options import CommaSeparated
-from jobs.repair.rows.policy import CHOICES
-from jobs.repair.rows.report import KINDS
+from jobs.repair.engine.model.report import KINDS
+from jobs.repair.engine.planning.policy import CHOICES
 
 IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 

@@ -17,8 +17,8 @@ from pgbr.logs import escape_controls
 from pgbr.util.text import join_first
 
 if TYPE_CHECKING:
-    from jobs.repair.rows.advice import Advice
-    from jobs.repair.rows.nearby import Nearby, NearbyLine
+    from jobs.repair.engine.model.advice import Advice
+    from jobs.repair.engine.model.nearby import Nearby, NearbyLine
 
 MAX_WARNINGS = 20
 MAX_UNRELATED = 3
@@ -88,10 +88,10 @@ def _format_repair(view: JobView) -> list[str]:
     if view.repair is None:
         return []
     # These would slow every command that starts a job.
-    from jobs.repair.order import recorded_report
-    from jobs.repair.rows.advice import Advice
-    from jobs.repair.rows.report import STOP_WRITERS
-    from jobs.repair.source import method_of
+    from jobs.repair.engine.model.advice import Advice
+    from jobs.repair.engine.model.report import STOP_WRITERS
+    from jobs.repair.orders.order import recorded_report
+    from jobs.repair.orders.source import method_of
 
     report = recorded_report(view.repair)
     if report is None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jobs.migrate.dump_options import PREFIXED
-from jobs.repair.rows.policy import CHOICES
+from jobs.repair.engine.planning.policy import CHOICES
 from jobs.repair.selections.selection import FLAGS
 from pgbr.postgres.dump.options import FIELDS as DUMP_FIELDS
 from pgbr.postgres.restore.options import RESTORE_FIELDS

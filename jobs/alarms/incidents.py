@@ -21,8 +21,8 @@ from jobs.pitr.servers import server_covering
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.rows.cautions import MIGRATION_TABLES
-from jobs.repair.rows.repeats import period_of, transactions_of
+from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
+from jobs.repair.engine.repeats import period_of, transactions_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import join_first

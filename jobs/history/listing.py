@@ -72,7 +72,7 @@ class JobView:
     expires_at: datetime | None = None
     expired_at: datetime | None = None
     recovery: Mapping[str, Any] | None = None  # See `jobs.pitr.recovery.record`.
-    repair: Mapping[str, Any] | None = None  # See `jobs.repair.order`.
+    repair: Mapping[str, Any] | None = None  # See `jobs.repair.orders.order`.
     source_writes: Mapping[str, Any] | None = None  # See `jobs.migrate.writes`.
     switched_at: datetime | None = None
     notes: Sequence[str] = ()  # Only `find_job` sets these, because lists do not load manifests.

@@ -12,7 +12,7 @@ KEPT = ("id", "database_id", "target_name", "repair", "recovery", "completed_at"
 
 
 class RepairChunk(models.Model):
-    """A compressed and encrypted piece of a job's filter, samples or rows. See `jobs.repair.stored`."""
+    """A compressed, encrypted piece of a job's filter, samples or rows. See `jobs.repair.previews.stored`."""
 
     id = models.BigAutoField(primary_key=True)
     # PostgreSQL itself cascades the delete, so that it also applies to raw SQL.
@@ -31,7 +31,7 @@ class RepairChunk(models.Model):
 
 
 class DeletedRepair(models.Model):
-    """The record of a deleted repair, which prevents a repeat. See `jobs.repair.rows.repeats`."""
+    """The record of a deleted repair, which prevents a repeat. See `jobs.repair.engine.repeats`."""
 
     id = models.UUIDField(primary_key=True)  # the job's
     # PostgreSQL itself cascades the delete, so that it also applies to raw SQL.

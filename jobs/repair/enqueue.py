@@ -30,14 +30,15 @@ from jobs.pitr.recovery.check import FUTURE_DUMP
 from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.repair import rules, stored
-from jobs.repair.from_transaction.changes import require_recoverable
-from jobs.repair.from_transaction.target import require_streamed_target
-from jobs.repair.order import RepairOrder, recorded_order
-from jobs.repair.permissions import require_rights
-from jobs.repair.rows.repeats import refuse_repeat
-from jobs.repair.selection_check import check_selection, check_spelling, refuse_dropped_columns
-from jobs.repair.source import OldState, Period, Source, Transactions
+from jobs.repair.checks import rules
+from jobs.repair.checks.permissions import require_rights
+from jobs.repair.checks.selection_check import check_selection, check_spelling, refuse_dropped_columns
+from jobs.repair.engine.repeats import refuse_repeat
+from jobs.repair.orders.order import RepairOrder, recorded_order
+from jobs.repair.orders.source import OldState, Period, Source, Transactions
+from jobs.repair.previews import stored
+from jobs.repair.sources.from_transaction.changes import require_recoverable
+from jobs.repair.sources.from_transaction.target import require_streamed_target
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding

@@ -1,4 +1,4 @@
-"""Collect what `jobs.repair.key_history` needs, and add its decisions to a repair's changes."""
+"""Collect what `jobs.repair.keys.key_history` needs, and add its decisions to a repair's changes."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from jobs.pitr.transactions.scan import files_of, read_batches
 from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
 from jobs.queue.job import Job
-from jobs.repair import truncations
-from jobs.repair.issued_keys import highest_issued, overtaken_after
-from jobs.repair.key_history import EARLIER_WAL_BYTES, MAX_WAL_BYTES, KeyHistory, Restored
-from jobs.repair.old_keys import OldKeys, has_rows
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows import catalog
-from jobs.repair.rows.catalog import Description
-from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_file
-from jobs.repair.rows.column_names import name_pattern
-from jobs.repair.rows.fit import live_tables
-from jobs.repair.rows.key_columns import SequenceColumn, numbered_key, sequence_columns
-from jobs.repair.rows.strangers import key_references, named_parents
+from jobs.repair.engine.keys.strangers import key_references, named_parents
+from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys, rows_file
+from jobs.repair.engine.staging.fit import live_tables
+from jobs.repair.engine.tables import catalog
+from jobs.repair.engine.tables.catalog import Description
+from jobs.repair.engine.tables.column_names import name_pattern
+from jobs.repair.engine.tables.key_columns import SequenceColumn, numbered_key, sequence_columns
+from jobs.repair.keys import truncations
+from jobs.repair.keys.issued_keys import highest_issued, overtaken_after
+from jobs.repair.keys.key_history import EARLIER_WAL_BYTES, MAX_WAL_BYTES, KeyHistory, Restored
+from jobs.repair.keys.old_keys import OldKeys, has_rows
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, Period, State
 from jobs.repair.selections.selection import RepairSelection
-from jobs.repair.source import OldState, Period, State
-from jobs.repair.source_reader import SourceReader, recover_states
+from jobs.repair.sources.source_reader import SourceReader, recover_states
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.queries import Table

@@ -17,22 +17,24 @@ from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import PREVIEW
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.queue.job import Job
-from jobs.repair import rules, stored, truncations
+from jobs.repair.checks import rules
+from jobs.repair.engine.model.changes import Changes
+from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
+from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
+from jobs.repair.engine.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.enqueue import check_target
-from jobs.repair.from_backup.comparison import Comparison
-from jobs.repair.from_transaction.changes import transaction_changes
-from jobs.repair.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.key_evidence import KeyEvidence
-from jobs.repair.key_history import KeyHistory
-from jobs.repair.order import RepairOrder, format_counts, recorded_order
-from jobs.repair.rows.changes import Changes
-from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
-from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
-from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
-from jobs.repair.source import Period, Transactions
-from jobs.repair.source_reader import Origin, SourceReader, recover_states
-from jobs.repair.stored_selection import StoredSelector
+from jobs.repair.keys import truncations
+from jobs.repair.keys.key_history import KeyHistory
+from jobs.repair.orders.order import RepairOrder, format_counts, recorded_order
+from jobs.repair.orders.source import Period, Transactions
+from jobs.repair.previews import stored
+from jobs.repair.previews.stored_selection import StoredSelector
+from jobs.repair.sources.from_backup.comparison import Comparison
+from jobs.repair.sources.from_transaction.changes import transaction_changes
+from jobs.repair.sources.from_transaction.nearby.listing import NearbyReader
+from jobs.repair.sources.source_reader import Origin, SourceReader, recover_states
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.target_server.destination import save_history

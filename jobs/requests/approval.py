@@ -13,7 +13,7 @@ from jobs.errors import Conflict, ServiceError
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
 from jobs.repair.enqueue import check_repair, enqueue_repair
-from jobs.repair.order import RepairOrder
+from jobs.repair.orders.order import RepairOrder
 from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES

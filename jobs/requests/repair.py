@@ -18,15 +18,16 @@ from jobs.pitr.recovery.latest import Moment
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import require_superuser
 from jobs.pitr.transactions import TransactionId
-from jobs.repair import rules, selection_check, stored
-from jobs.repair.order import RepairOrder, recorded_order, recorded_report
-from jobs.repair.permissions import require_job_rights
-from jobs.repair.rows.column_mapping import MAPPING, MAPPING_FORM
-from jobs.repair.rows.column_names import QUALIFIED
-from jobs.repair.rows.policy import CHOICES, Policy
-from jobs.repair.rows.report import KINDS, RepairReport
+from jobs.repair.checks import rules, selection_check
+from jobs.repair.checks.permissions import require_job_rights
+from jobs.repair.engine.model.report import KINDS, RepairReport
+from jobs.repair.engine.planning.policy import CHOICES, Policy
+from jobs.repair.engine.tables.column_mapping import MAPPING, MAPPING_FORM
+from jobs.repair.engine.tables.column_names import QUALIFIED
+from jobs.repair.orders.order import RepairOrder, recorded_order, recorded_report
+from jobs.repair.orders.source import OldState, Source, State, Transactions
+from jobs.repair.previews import stored
 from jobs.repair.selections.selection import FLAGS, Condition, RepairSelection, parse_where
-from jobs.repair.source import OldState, Source, State, Transactions
 from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup
 from jobs.restore.target_server.names import MAX_NAME_BYTES
@@ -66,7 +67,7 @@ def read_repair_choices(
     """Validate a repair's choices without contacting a server. Raises `InvalidValue` or `InvalidFlags`.
 
     `where` and `where_new` have conditions such as COLUMN=VALUE, and `options` are among
-    `jobs.repair.order.REPAIR_FIELDS`. `policy` has fields of `Policy`.
+    `jobs.repair.orders.order.REPAIR_FIELDS`. `policy` has fields of `Policy`.
     """
     RestoreFlags.from_dict(options or {})
     if not set(only) <= set(KINDS):

@@ -12,9 +12,9 @@ from jobs.catalog.latest import LATEST_PREFIX
 from jobs.errors import InvalidValue, ServiceError, as_invalid_value
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
 from jobs.pitr.recovery.latest import Moment, is_latest
-from jobs.repair import rules
-from jobs.repair.order import RepairOrder
-from jobs.repair.source import NOW, State
+from jobs.repair.checks import rules
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import NOW, State
 from jobs.requests import repair
 
 BACKUP_ID = re.compile(r"[0-9a-f]{4,32}|[0-9a-f]{8}-[0-9a-f-]*", re.IGNORECASE)  # or its start

@@ -12,7 +12,7 @@ import psycopg
 from jobs.errors import InvalidValue
 from jobs.repair.decoding.catalog import Table
 from jobs.repair.decoding.decoder import Codec, Decoder
-from jobs.repair.rows.column_names import find_in_table
+from jobs.repair.engine.tables.column_names import find_in_table
 from jobs.repair.selections.row_filter import INVALID_VALUE
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.typed_values import EQUALITIES, readings_of, sql_spelling

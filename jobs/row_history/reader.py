@@ -33,7 +33,7 @@ from jobs.repair.decoding.catalog import (
 )
 from jobs.repair.decoding.decoder import Decoder
 from jobs.repair.decoding.server import connect_with_libraries, recovered_catalogs
-from jobs.repair.rows.errors import without_values
+from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.conditions import Remarks, check_conditions
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history import limits

@@ -17,8 +17,8 @@ from jobs.models import Database, PitrServer, RestoreJob
 from jobs.models.history import Status
 from jobs.pitr.recovery.record import recorded_target
 from jobs.pitr.servers import require_superuser
-from jobs.repair import stored
-from jobs.repair.rows.repeats import reverted_transactions
+from jobs.repair.engine.repeats import reverted_transactions
+from jobs.repair.previews import stored
 from jobs.repair.selections.selection import parse_where
 from jobs.restore.enqueue import require_visible
 from jobs.row_history.query import HistoryQuery

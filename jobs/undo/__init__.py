@@ -7,7 +7,7 @@ target. Each keeps what it replaces, so the two can alternate:
 - A replaced database was only renamed, so the two databases swap their names again.
 - A table restore left a journal and undo tables in the target. `kept_rows` exchanges their rows with the live
   ones in one transaction.
-- A repair left both forms of each changed row there. `kept_rows` hands them to `jobs.repair.rows.engine`,
+- A repair left both forms of each changed row there. `kept_rows` hands them to `jobs.repair.engine`,
   which reverts them like any other changes, so later writes stay or are conflicts.
 
 The target and the history cannot commit together. The row's `changing` is therefore set first. If the process

@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 
 from jobs.errors import Conflict, ServiceError
 from jobs.models import MigrationJob, RestoreJob
-from jobs.repair.rows.engine import journal_report, reverse_changes
-from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.repeats import refuse_repeat
-from jobs.repair.rows.report import HasConflicts
-from jobs.repair.rows.running import refuse_unrecorded
+from jobs.repair.engine.model.report import HasConflicts
+from jobs.repair.engine.operations import journal_report, reverse_changes
+from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.repeats import refuse_repeat
+from jobs.repair.engine.running import refuse_unrecorded
 from jobs.restore.tables import crash_copy
 from jobs.restore.tables import journal as tables_journal
 from jobs.restore.tables.journal import Journal

@@ -28,8 +28,8 @@ from jobs.kinds import REFRESH
 from jobs.models import DeletedRepair, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import REPAIR
 from jobs.models.queue import IN_QUEUE
-from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.report import RepairReport
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.planning.policy import Policy
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.target_server import create, names, private

@@ -12,7 +12,7 @@ from django.db.models.functions import Now
 from jobs.errors import ServiceError
 from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import DRILL, REPAIR, Status
-from jobs.repair.rows.running import committed_repair
+from jobs.repair.engine.running import committed_repair
 from jobs.restore.extensions.timescaledb import start_workers
 from jobs.restore.tables.in_place_restore import committed_columns
 from jobs.restore.target_server import destination

@@ -18,7 +18,7 @@ from jobs.databases.registration import interactive_session
 from jobs.errors import InvalidValue, as_invalid_value
 from jobs.models import Database, Storage
 from jobs.pitr.points.recovery_points import table_pattern
-from jobs.repair.rules import require_consistent
+from jobs.repair.checks.rules import require_consistent
 from jobs.requests.repair import read_repair_choices
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.target_server.same_database import is_same_database

@@ -26,7 +26,7 @@ from jobs.models import BackupJob, CloneRepair, Database, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.repair.enqueue import enqueue_repair
-from jobs.repair.source import State
+from jobs.repair.orders.source import State
 from jobs.requests.repair import build_backup_repair, read_repair_choices, until_state
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import PgToolsError

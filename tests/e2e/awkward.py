@@ -26,11 +26,11 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows.report import Conflict, RepairReport, Sample, TableReport
+from jobs.repair.engine.model.report import Conflict, RepairReport, Sample, TableReport
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, State
+from jobs.repair.previews.stored import put_samples
 from jobs.repair.selections.selection import RepairSelection
-from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_samples
 from jobs.requests.guide.proposal import Situation
 from jobs.services import enqueue_backup
 from pgbr.crypto import age

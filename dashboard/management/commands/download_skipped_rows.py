@@ -11,7 +11,7 @@ from dashboard.management.ids import JOB_ID_HELP, resolve_id
 from dashboard.management.output_file import STDOUT, add_output_options, destination, new_file
 from dashboard.management.text import printable
 from jobs.models import RestoreJob
-from jobs.repair.permissions import download_skipped, find_repair
+from jobs.repair.checks.permissions import download_skipped, find_repair
 
 
 class Command(UserCommand):

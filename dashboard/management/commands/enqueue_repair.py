@@ -34,9 +34,9 @@ from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR, Status
 from jobs.pitr.recovery.latest import is_latest
 from jobs.pitr.servers import find_server
-from jobs.repair.order import REPAIR_FIELDS, RepairOrder
-from jobs.repair.permissions import find_repair
-from jobs.repair.rows.policy import CHOICES
+from jobs.repair.checks.permissions import find_repair
+from jobs.repair.engine.planning.policy import CHOICES
+from jobs.repair.orders.order import REPAIR_FIELDS, RepairOrder
 from jobs.requests import repair
 from jobs.requests.approval import NotConfirmed, check_order
 from jobs.requests.repair_source import Lookups, NamedSource, build_repair

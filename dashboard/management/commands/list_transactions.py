@@ -24,7 +24,7 @@ from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Query, list_transactions
 from jobs.pitr.transactions.summary import DEFINITIONS_STAY, REWRITE_REMEDY, VERBS, Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.rows.column_names import name_argument
+from jobs.repair.engine.tables.column_names import name_argument
 from jobs.requests.repair import bring_back_options
 from pgbr.crypto.age import parse_private_keys
 

@@ -18,7 +18,7 @@ from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import printable
 from jobs import services
 from jobs.models.history import Status
-from jobs.repair.rows.report import KINDS
+from jobs.repair.engine.model.report import KINDS
 from jobs.requests.row_history import history_server, read_query
 from jobs.row_history.enqueue import HistoryOrder, check_order, enqueue_history
 from jobs.row_history.limits import DroppedTable

@@ -12,7 +12,7 @@ from functools import cache
 
 from dashboard.pages.common.command_controls import with_controls
 from jobs.migrate.dump_options import DUMP_PREFIX
-from jobs.repair.rows.policy import CHOICES
+from jobs.repair.engine.planning.policy import CHOICES
 from pgbr.postgres.dump.options import FIELDS
 from pgbr.postgres.options import Field
 from pgbr.postgres.restore.options import PRESET_LABELS, RESTORE_FIELDS

@@ -39,7 +39,7 @@ from jobs.pitr.transactions.summary import (
 )
 from jobs.pitr.wal.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.windows import Chain, is_recoverable
-from jobs.repair.rows.repeats import transactions_of
+from jobs.repair.engine.repeats import transactions_of
 from jobs.runtime.request_limits import interactive_call
 from pgbr.util.text import pluralize
 

@@ -12,13 +12,13 @@ from dashboard.pages.repair.forms import ADJUST_HELP, DISCARD_HELP, POLICY_HELP
 from dashboard.pages.repair.undo_page import KEEP_COLUMNS_HELP
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
-from jobs.repair.order import recorded_report
-from jobs.repair.rows.advice import Advice
-from jobs.repair.rows.cautions import MIGRATION_TABLES
-from jobs.repair.rows.policy import CHOICES, Policy
-from jobs.repair.rows.reasons import PARENT_SKIPPED
-from jobs.repair.rows.repeats import transactions_of
-from jobs.repair.rows.report import CommonValue, Conflict, Group, RepairReport
+from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
+from jobs.repair.engine.model.advice import Advice
+from jobs.repair.engine.model.reasons import PARENT_SKIPPED
+from jobs.repair.engine.model.report import CommonValue, Conflict, Group, RepairReport
+from jobs.repair.engine.planning.policy import CHOICES, Policy
+from jobs.repair.engine.repeats import transactions_of
+from jobs.repair.orders.order import recorded_report
 from pgbr.util.text import join_names
 
 ON = "on"  # The value of a switch.

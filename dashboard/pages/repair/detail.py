@@ -20,13 +20,13 @@ from jobs.catalog.encryption import needs_private_key
 from jobs.errors import Conflict
 from jobs.models import RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
-from jobs.repair import stored
-from jobs.repair.order import REPAIR_FIELDS, recorded_order, recorded_report
-from jobs.repair.permissions import may_see_values, view_rows
-from jobs.repair.rows.policy import CHOICES
-from jobs.repair.rows.repeats import same_repairs, transactions_of
-from jobs.repair.rows.report import STOP_WRITERS, RepairReport
-from jobs.repair.source import method_of
+from jobs.repair.checks.permissions import may_see_values, view_rows
+from jobs.repair.engine.model.report import STOP_WRITERS, RepairReport
+from jobs.repair.engine.planning.policy import CHOICES
+from jobs.repair.engine.repeats import same_repairs, transactions_of
+from jobs.repair.orders.order import REPAIR_FIELDS, recorded_order, recorded_report
+from jobs.repair.orders.source import method_of
+from jobs.repair.previews import stored
 from pgbr.util.text import join_names, pluralize
 
 LIVE_HEADER = "X-Pgbr-Live"  # It marks a background refresh.

@@ -22,11 +22,11 @@ from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint
 from jobs.pitr.recovery.latest import resolve_time
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows.policy import CHOICES
-from jobs.repair.rows.report import KINDS
+from jobs.repair.engine.model.report import KINDS
+from jobs.repair.engine.planning.policy import CHOICES
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import NOW, State
 from jobs.repair.selections.selection import FLAGS
-from jobs.repair.source import NOW, State
 from jobs.requests import repair as orders
 from schedules.cron.zones import get_zone
 

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from jobs.repair.rows.reasons import for_display
-from jobs.repair.rows.report import Sample
+from jobs.repair.engine.model.reasons import for_display
+from jobs.repair.engine.model.report import Sample
 
 ACTIONS = {"insert": "Insert", "update": "Update", "delete": "Delete", "none": "No change"}
 

@@ -33,10 +33,10 @@ from jobs.pitr.servers import (
     writable_databases,
 )
 from jobs.pitr.transactions import Transaction, find_transaction
-from jobs.repair.order import recorded_order
-from jobs.repair.rows.policy import CHOICES
-from jobs.repair.source import NOW, OldState, Period, Source, State, Transactions
-from jobs.repair.truncations import first_undone_point
+from jobs.repair.engine.planning.policy import CHOICES
+from jobs.repair.keys.truncations import first_undone_point
+from jobs.repair.orders.order import recorded_order
+from jobs.repair.orders.source import NOW, OldState, Period, Source, State, Transactions
 from jobs.requests.repair import parse_transactions
 from jobs.restore.enqueue import require_dump
 from jobs.runtime.request_limits import inspection_limit

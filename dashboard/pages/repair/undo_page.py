@@ -16,8 +16,8 @@ from dashboard.pages.common.views import USER_ERRORS, render_page
 from dashboard.pages.restore.base_admin import can_redo, can_undo, format_expiry
 from jobs.metadata.sql import sanitize_text
 from jobs.models import RestoreJob
-from jobs.repair.rows.advice import Advice
-from jobs.repair.rows.report import HasConflicts, RepairReport
+from jobs.repair.engine.model.advice import Advice
+from jobs.repair.engine.model.report import HasConflicts, RepairReport
 from jobs.undo import operations
 from pgbr.util.text import pluralize
 

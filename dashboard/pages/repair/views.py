@@ -22,8 +22,8 @@ from dashboard.pages.repair.forms import PreviewForm
 from dashboard.pages.repair.start import Start, read_start
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import RestoreJob
-from jobs.repair.order import RepairOrder
-from jobs.repair.permissions import download_skipped, find_repair
+from jobs.repair.checks.permissions import download_skipped, find_repair
+from jobs.repair.orders.order import RepairOrder
 from jobs.requests.approval import Checked, NotConfirmed, check_order
 from jobs.requests.repair import (
     build_apply,

@@ -18,7 +18,7 @@ from dashboard.pages.restore.selected_tables import SelectedObjects, new_table_n
 from dashboard.pages.restore.source import SourceDisplay, describe_restored_scope
 from jobs.drill.summary import describe_comparison
 from jobs.models import BackupJob, PitrServer, RestoreJob, WritingRow
-from jobs.repair.truncations import first_undone_point
+from jobs.repair.keys.truncations import first_undone_point
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.fingerprint import parse_fingerprint
 from pgbr.postgres.restore.flags import PARALLEL_FORMATS, RestoreFlags

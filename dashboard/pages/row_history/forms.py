@@ -17,8 +17,8 @@ from jobs.models import CatalogNames, Database, PitrServer
 from jobs.pitr.points.catalog_names import DatabaseNames
 from jobs.pitr.recovery.latest import resolve_bound
 from jobs.pitr.servers import name_on_server
-from jobs.repair.rows.column_names import name_pattern
-from jobs.repair.rows.report import KINDS
+from jobs.repair.engine.model.report import KINDS
+from jobs.repair.engine.tables.column_names import name_pattern
 from jobs.requests.row_history import read_query
 from jobs.row_history.enqueue import HistoryOrder
 from jobs.row_history.query import DEFAULT_LIMIT

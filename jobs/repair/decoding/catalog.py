@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from jobs.errors import InvalidValue
-from jobs.repair.rows.column_names import name_pattern
+from jobs.repair.engine.tables.column_names import name_pattern
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.client.undo_names import is_undo_table

@@ -17,7 +17,7 @@ from psycopg import sql
 from jobs.pitr.recovery.reading import roll_back_prepared
 from jobs.repair.decoding import composites
 from jobs.repair.decoding.catalog import COMPOSITES, Catalog, ValueType
-from jobs.repair.rows.changes import TEXT_SETTINGS
+from jobs.repair.engine.model.changes import TEXT_SETTINGS
 from jobs.repair.selections.row_filter import column_condition
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.staged_rows import temporary_name

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from jobs.repair.rows.catalog import Description
-from jobs.repair.rows.changes import ChangedColumn, TableChanges
+from jobs.repair.engine.model.changes import ChangedColumn, TableChanges
+from jobs.repair.engine.tables.catalog import Description
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

@@ -13,8 +13,8 @@ from typing import NamedTuple
 import psycopg
 
 from jobs.errors import InvalidValue
-from jobs.repair.rows.catalog import TYPE_CHAIN
-from jobs.repair.rows.column_names import find_in_table
+from jobs.repair.engine.tables.catalog import TYPE_CHAIN
+from jobs.repair.engine.tables.column_names import find_in_table
 from jobs.repair.selections.row_filter import INVALID_VALUE, ZONED_TIME, explain_times
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.typed_values import sql_spelling

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from jobs.repair.rows.catalog import Reference
-from jobs.repair.rows.column_names import Columns, find_qualified, tables_with
+from jobs.repair.engine.tables.catalog import Reference
+from jobs.repair.engine.tables.column_names import Columns, find_qualified, tables_with
 from jobs.repair.selections.selection import Condition
 from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 import psycopg
 
-from jobs.repair.rows.errors import without_values
+from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.narrowing import Narrowing
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition

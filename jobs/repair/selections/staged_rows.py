@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from uuid import uuid4
 
-from jobs.repair.rows.catalog import qualified
-from jobs.repair.rows.changes import ChangedColumn
-from jobs.repair.rows.column_mapping import rename_columns
-from jobs.repair.rows.errors import without_values
-from jobs.repair.rows.fit import unreadable_columns, value_refusal
+from jobs.repair.engine.model.changes import ChangedColumn
+from jobs.repair.engine.staging.fit import unreadable_columns, value_refusal
+from jobs.repair.engine.tables.catalog import qualified
+from jobs.repair.engine.tables.column_mapping import rename_columns
+from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.compared_table import AS_TABLE_ADVICE, ComparedTable
 from jobs.restore.tables.in_place_restore import ScriptSource, create_staging_table, load_rows
 from jobs.restore.tables.transaction import Transaction

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from jobs.repair.rows.column_names import name_argument
+from jobs.repair.engine.tables.column_names import name_argument
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

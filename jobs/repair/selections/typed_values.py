@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from jobs.repair import live_table
-from jobs.repair.rows.errors import without_values
+from jobs.repair.engine.tables import live_table
+from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.narrowing import Narrowing
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition

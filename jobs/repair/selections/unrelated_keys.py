@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jobs.repair.rows.catalog import Description
-from jobs.repair.rows.column_names import find_column, name_pattern
-from jobs.repair.rows.key_columns import sequence_columns
+from jobs.repair.engine.tables.catalog import Description
+from jobs.repair.engine.tables.column_names import find_column, name_pattern
+from jobs.repair.engine.tables.key_columns import sequence_columns
 from jobs.repair.selections.selection import RepairSelection
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed

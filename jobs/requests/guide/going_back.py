@@ -21,10 +21,10 @@ from jobs.errors import ServiceError
 from jobs.models import Database
 from jobs.pitr.points.recovery_points import table_pattern
 from jobs.pitr.transactions.naming import Namer
-from jobs.repair.rows import catalog
-from jobs.repair.rows.key_columns import numbered_key
-from jobs.repair.rows.links import read_links
-from jobs.repair.rows.staging import has_rows
+from jobs.repair.engine.staging.staged import has_rows
+from jobs.repair.engine.tables import catalog
+from jobs.repair.engine.tables.key_columns import numbered_key
+from jobs.repair.engine.tables.links import read_links
 from jobs.requests.guide.counts import read_live_counts
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import REPLACES, Proposal, clock

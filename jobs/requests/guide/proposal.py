@@ -11,7 +11,7 @@ from django.db.models import TextChoices
 
 from jobs.alarms.incidents import Incident
 from jobs.models import BackupJob, RecoveryPoint
-from jobs.repair.source import NOW
+from jobs.repair.orders.source import NOW
 from pgbr.util.text import format_utc
 
 REPLACES = "Replace the database, which ends its connections. The current one is kept for Undo."

@@ -18,7 +18,7 @@ from jobs.models.pitr import PointKind
 from jobs.pitr.points.recovery_points import table_pattern, tables_at
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.source import NOW
+from jobs.repair.orders.source import NOW
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain
 from jobs.requests.guide.going_back import find_reset, lost_tables, starts_alone, whole_database

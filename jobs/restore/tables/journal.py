@@ -82,7 +82,7 @@ class Journal:
     lc_monetary of the steps and of the undo tables' text, or "" for the session's own. `exclusions` keep
     created tables out of publications.
 
-    The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.rows.engine`).
+    The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.engine`).
     """
 
     schema: str

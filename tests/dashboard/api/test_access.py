@@ -25,10 +25,10 @@ from dashboard.api.urls import urlpatterns
 from jobs.access.secrets import encrypt
 from jobs.models import ApiToken, BackupJob, CloneRepair, Database
 from jobs.models.team import Team
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows.report import RepairReport
-from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_values
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, State
+from jobs.repair.previews.stored import put_values
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.api.operations import CASES, OPERATIONS, Names, requests, send, send_and_roll_back

@@ -36,10 +36,10 @@ from dashboard.api.root import openapi_schema
 from dashboard.api.waiting import wait_for_job
 from jobs.access import teams
 from jobs.models import CloneRepair, RestoreJob
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows.report import RepairReport
-from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_values
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, State
+from jobs.repair.previews.stored import put_values
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.pages.conftest import MakeBelongings, belongings_of

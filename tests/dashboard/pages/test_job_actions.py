@@ -12,8 +12,8 @@ from django.test import Client
 from jobs.access.secrets import encrypt
 from jobs.models import BackupJob, Database, HistoryRow, MigrationJob, RestoreJob
 from jobs.pitr.recovery.record import describe_request
-from jobs.repair.order import RepairOrder
-from jobs.repair.source import OldState, State
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, State
 from jobs.services import enqueue_backup
 from jobs.undo.operations import undo_message
 from pgbr.crypto import age

@@ -175,7 +175,7 @@ def test_restore_and_repair_advice_names_only_flags_that_their_commands_take() -
         texts = [text for path in paths for text in messages_in(path)]
         return {f"--{option.name}" for text in texts for option in options_named(text)}
 
-    repair = files_in("jobs/repair/rows")
+    repair = files_in("jobs/repair/engine")
     restore = files_in("jobs/restore", "jobs/undo", "pgbr/postgres/restore", "pgbr/postgres/dumpfiles/script")
     assert len(flags_in(restore)) > 20
     assert flags_in(restore) <= accepted_flags(enqueue_restore)

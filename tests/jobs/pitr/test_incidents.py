@@ -7,9 +7,9 @@ from django.utils import timezone
 
 from jobs.alarms.incidents import find_incidents
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows.report import RepairReport, TableReport
-from jobs.repair.source import Period, State, Transactions
+from jobs.repair.engine.model.report import RepairReport, TableReport
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import Period, State, Transactions
 from jobs.requests.guide.advice import advise
 from jobs.requests.guide.proposal import Situation
 from tests.jobs.pitr.test_guide import NAME, delete, drop

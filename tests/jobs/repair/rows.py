@@ -7,9 +7,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from jobs.repair.rows.changes import TEXT_SETTINGS, ChangedColumn, Changes, TableChanges, rows_file
-from jobs.repair.rows.engine import journal_report, prepare_changes, preview_changes, reverse_changes
-from jobs.repair.rows.policy import Policy
+from jobs.repair.engine.model.changes import TEXT_SETTINGS, ChangedColumn, Changes, TableChanges, rows_file
+from jobs.repair.engine.operations import journal_report, prepare_changes, preview_changes, reverse_changes
+from jobs.repair.engine.planning.policy import Policy
 from jobs.restore.tables import journal
 from jobs.restore.tables.transaction import Transaction
 from pgbr.postgres.restore.flags import RestoreFlags

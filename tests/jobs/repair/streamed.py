@@ -19,8 +19,8 @@ import psycopg
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.repair.from_transaction.changes import transaction_changes
-from jobs.repair.rows.changes import PARTS, SIDES, TEXT_SETTINGS, Changes, rows_file
+from jobs.repair.engine.model.changes import PARTS, SIDES, TEXT_SETTINGS, Changes, rows_file
+from jobs.repair.sources.from_transaction.changes import transaction_changes
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from pgbr.postgres.wal.lsn import parse_lsn

@@ -7,7 +7,7 @@ from jobs import services
 from jobs.access import teams
 from jobs.access.roles import Role, acting_in, set_role
 from jobs.models import ActivityEvent, BackupJob, Database, RestoreJob
-from jobs.repair.permissions import may_see_values
+from jobs.repair.checks.permissions import may_see_values
 from tests.dashboard.api.conftest import client_for, refusal
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import complete_queued

@@ -2,10 +2,10 @@
 
 import pytest
 
-from jobs.repair import disk_check
-from jobs.repair.from_backup import added_rows, batches
-from jobs.repair.from_backup.progress import ComparisonProgress
-from jobs.repair.rows import strangers
+from jobs.repair.checks import disk_check
+from jobs.repair.engine.keys import strangers
+from jobs.repair.sources.from_backup import added_rows, batches
+from jobs.repair.sources.from_backup.progress import ComparisonProgress
 from jobs.restore.tables.transaction import Transaction
 from tests.jobs.repair.backups import enqueue, failure, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups

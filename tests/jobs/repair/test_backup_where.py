@@ -3,11 +3,11 @@
 import pytest
 
 from jobs.errors import ServiceError
-from jobs.repair.order import RepairOrder
-from jobs.repair.permissions import view_rows
-from jobs.repair.rules import require_valid
+from jobs.repair.checks.permissions import view_rows
+from jobs.repair.checks.rules import require_valid
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, State
 from jobs.repair.selections.selection import RepairSelection, parse_where
-from jobs.repair.source import OldState, State
 from tests.jobs.repair.backups import failure, recorded, refusal, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups
 from tests.jobs.restore.tables.conftest import call as call

@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from jobs.alarms.incident_events import transaction_events
 from jobs.models import NotificationTarget, RecoveryPoint, RoutineRule
-from jobs.repair.permissions import download_skipped
+from jobs.repair.checks.permissions import download_skipped
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recovering import complete_queued

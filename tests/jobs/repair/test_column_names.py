@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import jobs.repair
-from jobs.repair.rows.fit import RESERVED
+from jobs.repair.engine.staging.fit import RESERVED
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each

@@ -17,7 +17,7 @@ from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.pitr.transactions import find_transaction
 from jobs.pitr.transactions.summary import DroppedColumn
-from jobs.repair.source import CANNOT_TELL
+from jobs.repair.orders.source import CANNOT_TELL
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.management.helpers import Terminal
 from tests.jobs.pitr.recovering import complete_queued

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobs.repair.rows.report import HasConflicts
+from jobs.repair.engine.model.report import HasConflicts
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18, reasons
 from tests.jobs.repair.rows import shop as shop

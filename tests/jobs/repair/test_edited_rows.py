@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobs.repair import stored
+from jobs.repair.previews import stored
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser

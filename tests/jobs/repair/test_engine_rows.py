@@ -4,12 +4,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from jobs.repair.rows.changes import ChangedColumn, Changes, DroppedColumn, TableChanges, rows_file
-from jobs.repair.rows.choices import stage_chosen
-from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.report import MAX_VALUE_CHARS, HasConflicts
+from jobs.repair.engine.choices import stage_chosen
+from jobs.repair.engine.model.changes import ChangedColumn, Changes, DroppedColumn, TableChanges, rows_file
+from jobs.repair.engine.model.report import MAX_VALUE_CHARS, HasConflicts
+from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.selections.selection import RepairSelection, parse_where
-from jobs.repair.stored_selection import StoredSelector
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18, reasons
 from tests.jobs.repair.rows import shop as shop

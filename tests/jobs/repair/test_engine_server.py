@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from jobs.repair.rows import engine
-from jobs.repair.rows.report import HasConflicts
+from jobs.repair.engine import operations
+from jobs.repair.engine.model.report import HasConflicts
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18
 from tests.jobs.repair.rows import shop as shop
@@ -126,7 +126,7 @@ def test_a_cascade_that_the_plan_missed_is_rolled_back(shop, monkeypatch):
     shop.run(FAMILY)
     changes = shop.mistake("INSERT INTO parents VALUES (3)")
     shop.run("INSERT INTO children (parent) VALUES (3)")
-    monkeypatch.setattr(engine, "find_conflicts", lambda *_: None)
+    monkeypatch.setattr(operations, "find_conflicts", lambda *_: None)
     with pytest.raises(JobFailed, match="other rows than the repair had planned"):
         shop.repair(changes)
     assert shop.ask("SELECT count(*) FROM children") == [3]
@@ -163,8 +163,8 @@ def test_readers_continue_while_the_repair_is_uncommitted(shop):
     shop.run(FAMILY)
     changes = shop.mistake("DELETE FROM parents WHERE uid = 1; UPDATE parents SET name = ''")
     with shop.connect() as session, shop.connect() as reader:
-        engine.prepare_changes(
-            session, changes, shop.flags, engine.Policy(), "pgbr_undo_0123456789ab", reader
+        operations.prepare_changes(
+            session, changes, shop.flags, operations.Policy(), "pgbr_undo_0123456789ab", reader
         )
         reader.execute("SET lock_timeout = '2s'")
         assert reader.execute("SELECT count(*) FROM parents, children").fetchone() == (1,)

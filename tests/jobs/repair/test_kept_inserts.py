@@ -6,8 +6,8 @@ import pytest
 from django.urls import reverse
 
 from jobs.pitr.recovery.times import format_time
-from jobs.repair.rows.advice import Advice
-from jobs.repair.rows.report import RepairReport
+from jobs.repair.engine.model.advice import Advice
+from jobs.repair.engine.model.report import RepairReport
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recovering import complete_queued

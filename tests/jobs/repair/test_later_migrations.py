@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from jobs.repair.stored_selection import StoredSelector
+from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.requests.repair import read_repair_choices
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18

@@ -5,8 +5,8 @@ from dataclasses import replace
 import psycopg
 import pytest
 
-from jobs.repair.rows import engine
-from jobs.repair.rows.changes import rows_file
+from jobs.repair.engine import operations
+from jobs.repair.engine.model.changes import rows_file
 from jobs.restore.tables import sequences
 from jobs.restore.tables.journal import SequencePosition
 from jobs.runtime.interface import JobFailed
@@ -30,14 +30,14 @@ NAMES = "SELECT name FROM items ORDER BY uid"
 @pytest.fixture
 def before_lock(monkeypatch):
     """Return a function that sets what happens to the session between the preparation and the lock."""
-    lock = engine.lock_out_writers
+    lock = operations.lock_out_writers
 
     def arrange(action):
         def locking(session, *arguments):
             action(session)
             lock(session, *arguments)
 
-        monkeypatch.setattr(engine, "lock_out_writers", locking)
+        monkeypatch.setattr(operations, "lock_out_writers", locking)
 
     return arrange
 

@@ -4,7 +4,7 @@ import pytest
 
 from jobs.repair import key_evidence
 from jobs.repair.key_evidence import KeyEvidence
-from jobs.repair.old_keys import OldKeys
+from jobs.repair.keys.old_keys import OldKeys
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each

@@ -15,7 +15,7 @@ from jobs.models import QueuedJob, RestoreJob
 from jobs.pitr.recovery import replay
 from jobs.queue import finish
 from jobs.repair import processor
-from jobs.repair.source import State
+from jobs.repair.orders.source import State
 from jobs.requests.repair import until_state
 from jobs.restore.target_server.lock import TARGET_LOCK_KEY
 from jobs.runtime.interface import VerdictUnknown
@@ -35,17 +35,17 @@ FEE, DEPOSIT = "UPDATE accounts SET balance = balance - 10", "UPDATE accounts SE
 BALANCE = "SELECT balance FROM accounts"
 MISTAKE = f"DELETE FROM visits; DELETE FROM orders WHERE id < 3; {FEE}"
 UNCHANGED, REPAIRED = ([], [3, 4, 5, 6], [93]), (["a", "a", "b"], [1, 2, 3, 4, 5, 6], [103])
-BEFORE_COMMIT = "after jobs.repair.rows.running.prepare_changes"
+BEFORE_COMMIT = "after jobs.repair.engine.running.prepare_changes"
 STEPS = {
-    "after COMMIT": ("before jobs.repair.rows.running.undo_columns", REPAIRED),
+    "after COMMIT": ("before jobs.repair.engine.running.undo_columns", REPAIRED),
     "before the lock": ("before jobs.repair.processor.lock_target", UNCHANGED),
     "after the checks": ("after jobs.repair.processor.check_target", UNCHANGED),
     "during the replay": ("after jobs.pitr.recovery.replay.start_feed", UNCHANGED),
-    "while reading rows": ("before jobs.repair.from_transaction.versions.load", UNCHANGED),
+    "while reading rows": ("before jobs.repair.sources.from_transaction.versions.load", UNCHANGED),
     "after the replay": ("after jobs.repair.processor.transaction_changes", UNCHANGED),
-    "after naming the journal": ("after jobs.repair.rows.running.save_history", UNCHANGED),
-    "before writing": ("before jobs.repair.rows.engine._write", UNCHANGED),
-    "after writing": ("after jobs.repair.rows.engine._write", UNCHANGED),
+    "after naming the journal": ("after jobs.repair.engine.running.save_history", UNCHANGED),
+    "before writing": ("before jobs.repair.engine.operations._write", UNCHANGED),
+    "after writing": ("after jobs.repair.engine.operations._write", UNCHANGED),
     "before COMMIT": (BEFORE_COMMIT, UNCHANGED),
     "before the final status": ("before jobs.queue.finish.complete", REPAIRED),
     "after the final status": ("after jobs.queue.finish.complete", REPAIRED),
@@ -54,7 +54,7 @@ STEPS = {
 UNDO_STEPS = {
     "after COMMIT": ("before jobs.undo.kept_rows._sync_history", True),
     "after marking the job": ("after jobs.undo.kept_rows.set_swap_flag", False),
-    "after writing": ("after jobs.repair.rows.engine._write", False),
+    "after writing": ("after jobs.repair.engine.operations._write", False),
     "before COMMIT": ("after jobs.undo.kept_rows.reverse_changes", False),
 }
 

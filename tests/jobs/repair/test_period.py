@@ -6,7 +6,7 @@ import pytest
 
 from jobs.catalog.deletion import backups_in_use
 from jobs.models import RestoreJob
-from jobs.repair.from_period.states import StateLoader
+from jobs.repair.sources.from_period.states import StateLoader
 from jobs.undo import operations
 from tests.jobs.repair.backups import enqueue, failure, recorded, refusal, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups

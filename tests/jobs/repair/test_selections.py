@@ -5,7 +5,7 @@ import re
 import pytest
 
 from jobs.models import RepairChunk
-from jobs.repair.source_reader import SourceReader
+from jobs.repair.sources.source_reader import SourceReader
 from tests.jobs.repair.backups import narrow, printed, recorded, refusal, repair, warned
 from tests.jobs.repair.test_period import until
 from tests.jobs.restore.tables.conftest import backups as backups

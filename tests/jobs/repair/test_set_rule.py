@@ -6,7 +6,7 @@ import io
 import pytest
 
 from jobs.models import RepairChunk
-from jobs.repair import stored
+from jobs.repair.previews import stored
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each

@@ -64,7 +64,7 @@ def test_skipped_rows_keep_their_whole_values_as_text_until_they_expire(taken, t
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_ROWS", 9), ("MAX_BYTES", 1000)])
 def test_preview_says_if_there_are_too_many_rows_to_keep(taken, tmp_path, monkeypatch, limit, value):
-    monkeypatch.setattr(f"jobs.repair.rows.skipped.{limit}", value)
+    monkeypatch.setattr(f"jobs.repair.engine.explaining.skipped.{limit}", value)
     preview = repair(taken, "--table=items", "--preview")
     assert "The 10 rows with conflicts are too many to keep, so only 9" in warned(preview)
     assert len(download(taken, preview, tmp_path / "rows.csv")) == 9

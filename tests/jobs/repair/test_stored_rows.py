@@ -15,8 +15,9 @@ from jobs.access.secrets import reencrypt_all
 from jobs.catalog.deletion import backups_in_use
 from jobs.errors import Conflict
 from jobs.models import Database, RepairChunk, RestoreJob
-from jobs.repair import processor, stored
-from jobs.repair.permissions import view_rows
+from jobs.repair import processor
+from jobs.repair.checks.permissions import view_rows
+from jobs.repair.previews import stored
 from jobs.undo.operations import delete_job
 from tests.jobs.notifications.conftest import collect_notifications
 from tests.jobs.notifications.conftest import make_target as make_target
@@ -70,7 +71,7 @@ def test_rows_are_unreadable_within_a_day_and_are_deleted_by_upkeep_or_with_the_
     values = view_rows(kept, by=user)
     assert [(one.action, one.old[1]) for one in values.samples] == [("none", f"{MARKER}-4")]
     (interval,) = (
-        each[2] for each in settings.UPKEEP_DUTIES if each[0] == "jobs.repair.stored.purge_expired"
+        each[2] for each in settings.UPKEEP_DUTIES if each[0] == "jobs.repair.previews.stored.purge_expired"
     )
     assert values.expires_at + timedelta(seconds=interval) < timezone.now() + timedelta(days=1)
 

@@ -10,7 +10,7 @@ from django.conf import settings
 
 from jobs import services
 from jobs.pitr.transactions import TransactionId
-from jobs.repair.from_transaction.changes import transaction_changes
+from jobs.repair.sources.from_transaction.changes import transaction_changes
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -59,7 +59,7 @@ def test_worker_killed_with_a_server_and_its_copy_leaves_neither(streamed, start
     paused = tmp_path / "paused"
     worker = start_worker(
         "--queue", "restore", DJANGO_SETTINGS_MODULE="tests.settings_pausing", PAUSE_FILE=paused,
-        PAUSE_AT="before jobs.repair.from_transaction.row_versions.RowReader.read",
+        PAUSE_AT="before jobs.repair.sources.from_transaction.with_replay.row_versions.RowReader.read",
     )  # fmt: skip
     until(paused.exists, "the old rows are about to be read")
     (copy,) = Path(settings.SCRATCH_FOLDER).glob("*/server/spare")

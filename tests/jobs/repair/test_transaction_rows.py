@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from psycopg import sql
 
-from jobs.repair.rows.changes import ChangedColumn
+from jobs.repair.engine.model.changes import ChangedColumn
 from tests.jobs.pitr import base_backups
 from tests.jobs.pitr.indexing import flushed_lsn
 from tests.jobs.pitr.recovering import shared_source

@@ -6,7 +6,8 @@ import shlex
 import pytest
 
 from jobs.pitr.recovery.times import format_time
-from jobs.repair import processor, source_reader
+from jobs.repair import processor
+from jobs.repair.sources import source_reader
 from jobs.restore.target_server.lock import TARGET_LOCK_KEY
 from jobs.runtime.control import JobControl
 from jobs.undo import operations

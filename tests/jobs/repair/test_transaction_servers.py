@@ -8,7 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from jobs.pitr.recovery import replay
-from jobs.repair.from_transaction import changes, positions, replaying, steps
+from jobs.repair.sources.from_transaction import changes, positions, steps
+from jobs.repair.sources.from_transaction.with_replay import replaying
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.interface import JobFailed

@@ -8,7 +8,7 @@ import pytest
 
 from jobs.errors import ServiceError
 from jobs.models import PitrServer, WalFile
-from jobs.repair.from_transaction.target import require_streamed_target
+from jobs.repair.sources.from_transaction.target import require_streamed_target
 from tests.jobs.pitr import histories
 from tests.jobs.pitr.recovering import shared_source
 from tests.jobs.repair.streamed import Streamed

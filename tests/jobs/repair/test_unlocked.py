@@ -11,8 +11,9 @@ from random import Random
 import psycopg
 import pytest
 
-from jobs.repair.rows import engine, unlocked
-from jobs.repair.rows.report import HasConflicts
+from jobs.repair.engine import operations
+from jobs.repair.engine.model.report import HasConflicts
+from jobs.repair.engine.writing import unlocked
 from jobs.restore.tables.journal import SequencePosition
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18, reasons
@@ -205,13 +206,13 @@ class Application:
 @pytest.mark.slow
 def test_random_concurrent_writes_are_kept_and_every_other_row_comes_back(shop, monkeypatch):
     shop.run(SHOP)
-    outcomes, lock_out_writers = Counter(), engine.lock_out_writers
+    outcomes, lock_out_writers = Counter(), operations.lock_out_writers
 
     def counting(*arguments):
         outcomes["locked"] += 1
         lock_out_writers(*arguments)
 
-    monkeypatch.setattr(engine, "lock_out_writers", counting)
+    monkeypatch.setattr(operations, "lock_out_writers", counting)
     for seed in range(SEED, SEED + DRAWS):
         random = Random(seed)  # noqa: S311
         shop.run(FILL.format(Application.ROWS))

@@ -7,7 +7,7 @@ import shlex
 import pytest
 from django.urls import reverse
 
-from jobs.repair.from_transaction.nearby import listing
+from jobs.repair.sources.from_transaction.nearby import listing
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recovering import complete_queued

@@ -9,8 +9,8 @@ import pytest
 from jobs.pitr.recovery import replay
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.repair import key_evidence
-from jobs.repair.from_transaction import logged_rows
-from jobs.repair.from_transaction.without_replay import printing, reading
+from jobs.repair.sources.from_transaction import logged_rows
+from jobs.repair.sources.from_transaction.without_replay import printing, reading
 from jobs.restore.target_server.names import temporary_database_name
 from jobs.runtime.interface import JobFailed
 from tests.dashboard.management.conftest import call as call

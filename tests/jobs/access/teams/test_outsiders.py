@@ -11,10 +11,10 @@ from dashboard.teams.context import ACCOUNT_HEADER
 from jobs.access import teams
 from jobs.models import CloneRepair
 from jobs.models.team import Membership, Team
-from jobs.repair.order import RepairOrder
-from jobs.repair.rows.report import RepairReport
-from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_values
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import OldState, State
+from jobs.repair.previews.stored import put_values
 from tests.abuse.addresses import addresses
 from tests.abuse.responses import SHARED, comparable_response
 from tests.abuse.role_requests import OwnedObjects, owned_objects

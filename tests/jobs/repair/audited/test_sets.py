@@ -13,7 +13,7 @@ from random import Random
 
 import pytest
 
-from jobs.repair import stored
+from jobs.repair.previews import stored
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.audited.judge import MOVE, Options, judge

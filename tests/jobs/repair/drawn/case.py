@@ -8,7 +8,7 @@ from typing import Any
 
 from jobs.errors import Conflict
 from jobs.repair.enqueue import enqueue_repair
-from jobs.repair.order import RepairOrder, recorded_report
+from jobs.repair.orders.order import RepairOrder, recorded_report
 from jobs.requests.repair import build_apply, read_repair_choices
 from jobs.undo.operations import drop_previous, redo, undo
 from tests.jobs.pitr.recovering import run_queued

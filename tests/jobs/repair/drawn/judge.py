@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import psycopg
 
-from jobs.repair.rows.report import RepairReport
+from jobs.repair.engine.model.report import RepairReport
 from tests.jobs.repair.drawn.model import COUNTS, Schema, Snapshot, Task, differ, without
 from tests.jobs.repair.drawn.prediction import Prediction, predict
 from tests.jobs.repair.drawn.tables import SCHEMA, SERIALS, next_keys, snapshot, unqualified

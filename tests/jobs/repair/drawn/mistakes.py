@@ -10,8 +10,8 @@ from functools import partial
 from jobs import services
 from jobs.models import BackupJob
 from jobs.pitr.recovery.latest import Moment
-from jobs.repair.order import RepairOrder
-from jobs.repair.source import State
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import State
 from jobs.requests.repair import (
     RepairChoices,
     build_backup_repair,

@@ -1,0 +1,114 @@
+"""Who may start a repair and see its row values. Both need the same rights."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+
+from jobs.access.audit import record_action
+from jobs.access.roles import Role, require_role, visible_to
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.models import RestoreJob
+from jobs.pitr.servers import require_superuser
+from jobs.repair.engine.model.report import CommonValue, Sample
+from jobs.repair.orders.order import RepairOrder, recorded_order
+from jobs.repair.previews import stored
+from jobs.repair.selections.selection import Filter
+from jobs.restore.enqueue import refuse_protected, require_visible
+from jobs.restore.token_limits import require_own_target
+from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.postgres.client.errors import InvalidConninfo
+from pgbr.util.text import iso_time
+
+
+@dataclass(frozen=True)
+class RowValues:
+    """A job's samples, filter, common values and notes, which are deleted at `expires_at`."""
+
+    expires_at: datetime
+    samples: list[Sample] = field(repr=False)
+    conditions: Filter = field(repr=False)
+    common_values: list[CommonValue] = field(repr=False)
+    notes: list[str] = field(repr=False)
+
+    def as_dict(self) -> dict[str, Any]:
+        return {
+            "samples": [asdict(sample) for sample in self.samples if not sample.stays],
+            "staying_rows": [asdict(sample) for sample in self.samples if sample.stays],
+            "common_values": list(map(asdict, self.common_values)),
+            "sample_notes": self.notes,
+            "samples_expire_at": iso_time(self.expires_at),
+        }
+
+
+def find_repair(user: User, job_id: UUID) -> RestoreJob:
+    """Return a repair or preview that the user may see. Raises `NotFound`."""
+    row = visible_to(user, RestoreJob.objects.filter(id=job_id, repair__isnull=False)).first()
+    if row is None:
+        raise NotFound(f"Repair or preview {job_id} was not found.")
+    return row
+
+
+def require_rights(order: RepairOrder, by: User) -> None:
+    """Raise `ServiceError` unless the user may restore into the target, and may read the source."""
+    require_role(by, Role.OPERATOR)
+    require_visible(order.database, by)
+    if order.source.server is not None:
+        require_superuser(by)
+    for backup in order.source.backups:
+        require_visible(backup, by)
+    conninfo = conninfo_for(order.database)
+    require_own_target(by, conninfo, order.target_name)
+    refuse_protected(conninfo, order.target_name)
+
+
+def may_see_values(row: RestoreJob, user: User) -> bool:
+    """Return whether the user has the rights for `view_rows`, which are also those to apply a preview."""
+    try:
+        require_job_rights(row, user)
+    except (ServiceError, InvalidConninfo, CannotDecrypt):
+        return False
+    return True
+
+
+def view_rows(row: RestoreJob, *, by: User) -> RowValues:
+    """Return the row values of a preview, or of a repair with conflicts, and record the view.
+
+    Raises `ServiceError` if the user lacks the rights, and `Conflict` if the job has no such values.
+    """
+    require_job_rights(row, by)
+    until, samples = stored.available_until(row), stored.load_samples(row)
+    if until is None or samples is None:
+        raise Conflict(
+            f"Job {row.id} has no sample rows. A preview or a repair with conflicts keeps them for less "
+            "than a day."
+        )
+    record_action(by, "view rows", row, target=row.target_name)
+    return RowValues(
+        until, samples, stored.load_filter(row), stored.load_common_values(row), stored.load_notes(row)
+    )
+
+
+def download_skipped(row: RestoreJob, *, by: User) -> bytes:
+    """Return a job's rows with conflicts as CSV, and record that. Raises the errors of `view_rows`."""
+    require_job_rights(row, by)
+    content = stored.load_skipped(row)
+    if content is None:
+        raise Conflict(
+            f"Job {row.id} has no skipped rows. A preview or a repair with conflicts keeps them for less "
+            "than a day."
+        )
+    record_action(by, "download rows", row, target=row.target_name)
+    return content
+
+
+def require_job_rights(row: RestoreJob, by: User) -> None:
+    """Raise `ServiceError` unless the user may see the job and could start it now."""
+    require_role(by, Role.OPERATOR)
+    require_visible(row, by)
+    require_rights(recorded_order(row), by)

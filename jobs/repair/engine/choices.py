@@ -1,0 +1,184 @@
+"""Stage a repair's changes as far as the user's choices include them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from jobs.repair.engine.keys import reused_keys, strangers
+from jobs.repair.engine.model.changes import Changes, TableChanges, rows_file
+from jobs.repair.engine.model.report import CommonValue, Group
+from jobs.repair.engine.planning import counters, groups, staying
+from jobs.repair.engine.planning.combining import combine_changes
+from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.planning.selecting import keep_nothing
+from jobs.repair.engine.staging.fit import Hints, hints_by_table
+from jobs.repair.engine.staging.fit_check import require_fit
+from jobs.repair.engine.staging.loading import file_loader, stage
+from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.tables import catalog
+from jobs.repair.engine.tables.column_names import find_qualified
+from jobs.restore.tables import queries
+from jobs.restore.target_server.sessions import Session
+from jobs.runtime.interface import JobFailed
+from pgbr.invocation import command
+from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.dumpfiles.patterns import NamePattern
+from pgbr.util.text import format_names
+
+
+@dataclass
+class Chosen:
+    """The staged tables, and what was learned before some of their changes were left out."""
+
+    tables: list[Staged] = field(default_factory=list)
+    groups: list[Group] = field(default_factory=list)
+    parts: list[Group] = field(default_factory=list)
+    common_values: list[CommonValue] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+
+
+def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
+    """Stage the changes, and apply the selections and then the policy's groups. Raises `JobFailed`."""
+    chosen = Chosen()
+    try:
+        selected = _stage_tables(session, changes, policy, chosen)
+        _require_named_columns(changes, selected, policy)
+        _mark_adjusted(chosen.tables, policy.adjust_columns)
+        if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
+            chosen.groups = _find_groups(session, chosen.tables, policy.groups)
+        if policy.selector:
+            policy.selector.apply(session, selected)
+    except InvalidFlags as error:
+        raise JobFailed(str(error)) from error
+    for staged in selected:
+        if is_preview:
+            parts = groups.find_parts(session, staged)
+            chosen.parts += parts
+            chosen.common_values += groups.common_values(session, staged, parts)
+        if policy.groups:
+            groups.keep_groups(session, staged, policy.groups)
+        if staged.is_cut:
+            chosen.left_out.append(staged.live.name)
+    for staged in chosen.tables:
+        require_fit(session, staged)
+        staged.selected_columns = staged.changed
+        if staged.is_set:
+            combine_changes(session, staged, policy.keep_columns)
+        _refuse_second_time(staged, policy)
+        staying.find_similar(session, staged)
+    return chosen
+
+
+def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Chosen) -> list[Staged]:
+    """Add tables to `chosen`, and return those that are selected.
+
+    Other tables are staged only to be looked at. The old children of an emptied table must not attach to its
+    new rows, and a child that is already back shows that a counter may have been corrected.
+    """
+    load, selected = file_loader(session, changes), []
+    kept = _kept_tables(changes.tables, policy.keep_tables)
+    named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
+    common = Hints(
+        named_tables=policy.named_tables, is_set=changes.is_set, discard_edits=policy.discard_edits
+    )
+    hints = hints_by_table(changes, policy.map_columns, common)
+    conditions = {} if policy.trust_keys else strangers.load_conditions(session, changes)
+    reissued = {keys.oid for keys in changes.reissued}
+    for index, table in enumerate(changes.tables):
+        if table not in named:
+            chosen.left_out.append(qualified_name(table.key))
+        is_selected = table in named and table not in kept
+        was_emptied = reused_keys.was_emptied(session, table, changes.emptied)
+        may_hide_rows = (
+            bool(policy.adjust_columns and (policy.selector or policy.groups)) and table not in kept
+        )
+        if not (is_selected or ((was_emptied or may_hide_rows) and _has_foreign_keys(session, table))):
+            continue
+        staged = stage(session, index, table, load, hints[index])
+        staged.has_doubted_keys = was_emptied or staged.live.table.oid in reissued
+        staged.strangers = conditions
+        chosen.tables.append(staged)
+        if was_emptied and not policy.trust_keys:
+            reused_keys.remember_old_rows(session, staged, load)
+        if may_hide_rows:
+            counters.remember_rows(session, staged)
+        if rows_file(changes.folder, index, "staying").exists():
+            staying.load(session, staged, load)
+        if is_selected:
+            selected.append(staged)
+        else:
+            keep_nothing(session, staged)
+    return selected
+
+
+def _has_foreign_keys(session: Session, table: TableChanges) -> bool:
+    live = queries.tables_by_oid(session, [table.oid]) or queries.find_tables(session, [table.key])
+    return bool(catalog.references(session, live))
+
+
+def _find_groups(session: Session, tables: Sequence[Staged], wanted: Sequence[str]) -> list[Group]:
+    found, unknown = [], set(wanted)
+    for staged in tables:
+        found += groups.find_groups(session, staged)
+        unknown -= {*staged.group_ids.values(), *groups.column_parts(staged)}
+    if unknown:
+        raise JobFailed(
+            f"`--group` names no group of this repair, or one in a table to keep: {format_names(unknown)}."
+        )
+    return found
+
+
+def _kept_tables(tables: Sequence[TableChanges], texts: Sequence[str]) -> list[TableChanges]:
+    kept = []
+    for text in texts:
+        pattern = NamePattern(text, 1)
+        matching = [table for table in tables if pattern.matches(*table.key)]
+        if not matching:
+            raise JobFailed(f"`--keep-table` matches no table of this repair: {text}.")
+        kept += matching
+    return kept
+
+
+def _require_named_columns(changes: Changes, tables: Sequence[Staged], policy: Policy) -> None:
+    known = {column.name for table in changes.tables for column in table.columns}
+    for staged in tables:  # These have the live names.
+        known.update(staged.names)
+    if unknown := set(policy.keep_columns) - known:
+        raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
+    for staged in tables:
+        known.update(column.name for column in staged.later_columns)
+    if unknown := set(policy.discard_edits) - known:
+        raise JobFailed(f"`--discard-edit` names no column of this repair: {format_names(unknown)}.")
+
+
+def _mark_adjusted(tables: Sequence[Staged], texts: Sequence[str]) -> None:
+    by_table = {staged.live.table: staged for staged in tables}
+    numbers = {staged.live.table: staged.numbers for staged in tables if staged.live.key}
+    for text in texts:
+        found = find_qualified(text, numbers)
+        if not found:
+            raise JobFailed(
+                f"`--adjust-column` names no numeric column of this repair: {text}. Its table needs a key, "
+                "which the column must not be part of."
+            )
+        for table, name in found.items():
+            by_table[table].adjusted.append(name)
+
+
+def _refuse_second_time(staged: Staged, policy: Policy) -> None:
+    """Refuse the changes whose repetition would not show as a conflict."""
+    job_id = policy.repaired_before.get(staged.live.name) or policy.repaired_before.get("")
+    if job_id is None:
+        return
+    if not staged.live.key and (staged.has_inserts or staged.has_deletes or staged.changed):
+        danger = "it has no key, so its rows could be duplicated or lost"
+    elif counters := set(staged.adjusted).intersection(staged.changed):
+        danger = f"{format_names(counters)} could be adjusted twice"
+    else:
+        return
+    raise JobFailed(
+        f"Job {job_id} has repaired {staged.live.name} for some of the same time, and {danger}. Leave the "
+        f"table out, or first take that job back with `{command('undo')}`."
+    )

@@ -1,0 +1,78 @@
+"""Warn that an inserted row which seems to be gone may only have another key.
+
+A repair finds rows by their keys, so it cannot tell the edit of (2, 'admin') to (2, 'owner') from a delete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from jobs.repair.engine.model.report import TableReport
+from jobs.repair.engine.planning.partition_moves import key_without_partitioning
+from jobs.repair.engine.planning.selecting import numbers_of
+from jobs.repair.engine.staging.sets import hashed_joins
+from jobs.repair.engine.staging.staged import Staged, has_rows
+from jobs.repair.engine.tables.catalog import qualified, same_text
+from jobs.repair.engine.tables.key_columns import sequence_columns
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import pluralize
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+UUID = "^([0-9a-f]{4}-?){8}$"
+# The columns whose default calls a volatile function, such as gen_random_uuid().
+VOLATILE_DEFAULTS = """
+SELECT attname::text FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum),
+    regexp_matches(adbin::text, ':funcid ([0-9]+)', 'g') AS called JOIN pg_proc p ON p.oid = called[1]::oid
+WHERE adrelid = %s AND provolatile = 'v'
+"""
+FOREIGN_KEY_COLUMNS = """
+SELECT attname::text FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+WHERE contype = 'f' AND conrelid = %s
+"""
+
+
+def warnings(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
+    """Yield a warning if the finished plan has missed inserted rows whose key people can edit."""
+    live = staged.live
+    if not (counts.unchanged and staged.has_deletes and live.key):
+        return
+    with hashed_joins(session):
+        rows = _count_missed(session, staged)
+    if rows:
+        yield (
+            f"pgbr did not find {pluralize(rows, 'inserted row')} of {live.name}, and counts such rows as "
+            f"already reverted. If someone has edited their key ({', '.join(live.key)}), they may remain "
+            "under another key. Check the table's history, and delete any that remain."
+        )
+
+
+def _count_missed(session: Session, staged: Staged) -> int:
+    gone = f"""{staged.plan} p WHERE pgbr_action = 'none' AND pgbr_conflict IS NULL
+        AND pgbr_n IN {numbers_of(staged, "inserted")}"""
+    if not has_rows(session, gone):
+        return 0
+    # A row with another value in a partitioning column is already a conflict.
+    own_key = key_without_partitioning(session, staged.live) or staged.live.key
+    generated = _generated_columns(session, staged, own_key, gone)
+    if set(generated) >= set(own_key):
+        return 0
+    # An edit leaves the generated part of a key such as (tenant, id) as it is.
+    ((rows,),) = session.execute(f"""SELECT count(*) FROM {gone}
+        AND EXISTS (SELECT FROM {staged.live.source} l WHERE {same_text("l", "p", generated)})""")
+    return int(rows)
+
+
+def _generated_columns(session: Session, staged: Staged, own_key: list[str], rows: str) -> list[str]:
+    """Return the columns of the key that the server fills, or in which `rows` have an application's UUIDs."""
+    live = staged.live
+    oid = live.table.oid
+    generated = {column.name for column in sequence_columns(session, oid)}
+    generated.update(name for (name,) in session.execute(VOLATILE_DEFAULTS, [oid]))
+    referring = {name for (name,) in session.execute(FOREIGN_KEY_COLUMNS, [oid])}
+    # Several UUIDs in one key usually refer to other rows, even without foreign keys.
+    if len(own_key) == 1 and own_key[0] not in referring:
+        (value,) = qualified("p", own_key)
+        if not has_rows(session, f"""{rows} AND {value}::text COLLATE "C" !~* '{UUID}'"""):
+            generated.update(own_key)
+    return [name for name in live.key if name in generated]

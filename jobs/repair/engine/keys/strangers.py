@@ -1,0 +1,230 @@
+"""Tell an edited row from a stranger, which is another row that was given its key again.
+
+`jobs.repair.keys.key_history` decides which keys may have been issued again. For the source's rows with those
+keys, a file has the key's number and some digests: one of the whole row, and one of each group of columns
+that identifies a row. A live row is the same row if it shares one of them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from itertools import product
+
+from psycopg import sql
+
+from jobs.repair.engine.model import reasons
+from jobs.repair.engine.model.changes import PARTS, Changes, ReissuedKeys, rows_file
+from jobs.repair.engine.staging.staged import COPY_BYTES, Staged
+from jobs.repair.engine.tables import catalog
+from jobs.repair.engine.tables.catalog import Description, Reference, as_text, qualified, same_text
+from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
+from jobs.restore.tables import queries, sequences
+from jobs.restore.tables.queries import Table
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+MIN_ROWS = 10  # Fewer may all differ by chance, as in a column with a status.
+MAX_ROWS_READ = 10_000
+MAX_WHOLE_BYTES = 8 * 2**20  # Of a larger file of digests, only those that the changes need are loaded.
+MAX_NUMBERS = 1_000_000  # They take about 80 MB of the worker's memory.
+NUMBER = re.compile(rb"0*([0-9]{1,30})")  # 42 in INV-0042
+NAMED_PARENTS = f"""
+SELECT t.oid::bigint, attname::text FROM pg_class c JOIN pg_class t USING (relnamespace)
+JOIN pg_attribute ON attrelid = c.oid AND atttypid = ANY ('{{int2, int4, int8}}'::regtype[])
+WHERE c.oid = %s AND t.oid <> c.oid AND t.relkind IN ('r', 'p')
+AND has_table_privilege(t.oid, 'SELECT') AND NOT row_security_active(t.oid) AND {catalog.REFERS_BY_NAME}
+"""
+
+
+def identifying_columns(
+    session: Session, live: Description, key: SequenceColumn, old_rows: str, names: Sequence[str]
+) -> list[list[int]]:
+    """Return the groups of columns by their numbers. `old_rows` is a subquery with the columns `names`.
+
+    A column identifies a row if it is unique, or if its old values all differ. One timestamp or UUID is
+    enough. Texts can be equal by chance, so all must be. Those that are made from the key never count.
+    """
+    unique = [index.expressions for index in catalog.unique_indexes(session, live.table)]
+    groups = [[column.number for column in live.columns if column.name in names]]
+    texts = []
+    for column in live.columns:
+        is_enough = column.base_type.startswith(("timestamp", "uuid"))
+        is_text = bool(column.collate) and not column.has_default
+        if column.name not in names or column.name in live.key or not (is_enough or is_text):
+            continue
+        value = f'o.{quote_identifier(column.name)}::text COLLATE "C"'
+        ((rows, all_differ, is_from_key),) = session.execute(f"""
+            SELECT count(*), count(DISTINCT {value}) = count(*),
+                bool_and(strpos({value}, {key.number("o")}::text) > 0)
+            FROM (SELECT * FROM {old_rows} o LIMIT {MAX_ROWS_READ}) o""")
+        is_unique = [column.name] in unique or [quote_identifier(column.name)] in unique
+        if not (all_differ and (is_unique or rows >= MIN_ROWS)):
+            continue
+        if is_enough:
+            groups.append([column.number])
+        elif not is_from_key:
+            texts.append(column.number)
+    return [*groups, texts] if texts else groups
+
+
+def digests(live: Description, groups: list[list[int]], alias: str) -> str:
+    """Return the array of a row's digests. A group with a column that was dropped since has none."""
+    names = {column.number: column.name for column in live.columns}
+    found = []
+    for seed, group in enumerate(groups):
+        if names.keys() >= set(group):
+            found.append(f"hashtextextended({as_text(alias, [names[number] for number in group])}, {seed})")
+    return f"ARRAY[{', '.join(found)}]::bigint[]"
+
+
+def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
+    """Return for each table's OID the condition that its live row x is a stranger."""
+    conditions = {}
+    for reissued in changes.reissued:
+        for table in queries.tables_by_oid(session, [reissued.oid]):
+            live = catalog.describe(session, table)
+            # The stricter rules of `reused_keys` apply to an emptied table, but they compare whole keys.
+            if table.key in changes.emptied and len(live.key) == 1:
+                continue
+            if key := numbered_key(session, live):
+                conditions[table.oid] = _load_condition(session, live, key, reissued, changes)
+    _add_extending_tables(session, conditions)
+    return conditions
+
+
+def key_references(session: Session, table: Table) -> list[Reference]:
+    """Return the foreign keys that are part of a table's key, as in a profile that shares its user's ID."""
+    key = set(catalog.describe(session, table).key)
+    references = catalog.references(session, [table])
+    return [one for one in references if one.child.root == table.oid and key.issuperset(one.child.columns)]
+
+
+def _add_extending_tables(session: Session, conditions: dict[int, str]) -> None:
+    """A row whose key refers to a stranger is a stranger too."""
+    pending = list(conditions)
+    while pending:
+        parents = queries.tables_by_oid(session, pending)
+        children = {one.child.root for one in catalog.references(session, parents)} - conditions.keys()
+        pending = []
+        for child in queries.tables_by_oid(session, list(children)):
+            links = [link for link in key_references(session, child) if link.parent.root in conditions]
+            if links:
+                conditions[child.oid] = f"({' OR '.join(_refers_to(link, conditions) for link in links)})"
+                pending.append(child.oid)
+
+
+def _refers_to(link: Reference, conditions: dict[int, str]) -> str:
+    """The child x gets the alias c first, so that x can stand for its parent."""
+    return f"""EXISTS (
+        SELECT FROM (SELECT {", ".join(qualified("x", link.child.columns))}) c, {link.parent.source} x
+        WHERE {link.matches("x", "c")} AND {conditions[link.parent.root]})"""
+
+
+def _load_condition(
+    session: Session, live: Description, key: SequenceColumn, reissued: ReissuedKeys, changes: Changes
+) -> str:
+    number = key.number("x")
+    condition = f"{number} > {reissued.after}"
+    if not reissued.was_truncated and session.execute(sequences.INCREMENT, key.sequence).rowcount:
+        sequence = ".".join(map(quote_identifier, key.sequence))
+        condition += f" AND {number} <= (SELECT last_value - (NOT is_called)::int FROM {sequence})"
+    if not reissued.groups:
+        return condition
+    known = f"pg_temp.pgbr_digests_{reissued.oid}"
+    session.execute(f"CREATE TEMPORARY TABLE {known} (number numeric, digests bigint[]) ON COMMIT DROP")
+    path = reissued.path(changes.folder)
+    numbers = None
+    if path.stat().st_size > MAX_WHOLE_BYTES and _is_referred_to_by_number(session, live, key):
+        numbers = _numbers_in(changes)
+    with path.open("rb") as file, session.cursor().copy(f"COPY {known} FROM STDIN") as copy:
+        while lines := file.readlines(COPY_BYTES):
+            if numbers is not None:
+                lines = [line for line in lines if _first_number(line) in numbers]
+            copy.write(b"".join(lines))
+        # These rows tell a number that the source lacks from one whose digests were left out.
+        copy.write(b"".join(one + b"\t\\N\n" for one in numbers or ()))
+    session.execute(f"CREATE INDEX ON {known} (number); ANALYZE {known} (number)")
+    is_same = f"bool_or(k.digests && {digests(live, reissued.groups, 'x')})"
+    if changes.is_set:  # A row that was inserted between the commits has no digests.
+        is_same = f"COALESCE({is_same}, false)"
+    is_stranger = f"NOT {is_same}"
+    if numbers is not None:  # A key that the changes do not have, as from a column's default, is not trusted.
+        is_stranger += " OR count(*) = 0"
+    return f"{condition} AND (SELECT {is_stranger} FROM {known} k WHERE k.number = {number})"
+
+
+def _is_referred_to_by_number(session: Session, live: Description, key: SequenceColumn) -> bool:
+    """Return whether every foreign key to the table includes the numbered column."""
+    links = catalog.references(session, [live.table])
+    return all(key.name in link.parent.columns for link in links if link.parent.root == live.table.oid)
+
+
+def _first_number(line: bytes) -> bytes:
+    match = NUMBER.search(line)
+    return match[1] if match else b""
+
+
+def _numbers_in(changes: Changes) -> set[bytes] | None:
+    """Return all numbers in the changed rows, which include their parents' keys, or None if too many."""
+    numbers: set[bytes] = set()
+    for index, part in product(range(len(changes.tables)), PARTS):
+        path = rows_file(changes.folder, index, part)
+        if not path.exists():
+            continue
+        with path.open("rb") as file:
+            for line in file:
+                numbers.update(NUMBER.findall(line))
+                if len(numbers) > MAX_NUMBERS:
+                    return None
+    return numbers
+
+
+def mark_strangers(session: Session, staged: Staged) -> None:
+    """Mark the changes that meet a stranger. `conflicts` has the rule for rows that would refer to one."""
+    oid = staged.live.table.oid
+    if staged.strangers and staged.has_inserts:
+        for parent in queries.tables_by_oid(session, list(staged.strangers)):
+            _mark_by_number(session, staged, catalog.describe(session, parent))
+    is_stranger = staged.strangers.get(oid)
+    if not is_stranger:
+        return
+    is_the_mistakes_row = "false"
+    if not staged.changes.is_compared:
+        is_the_mistakes_row = f"""EXISTS (SELECT FROM {staged.new} n
+            WHERE {staged.live.same_key("n", "x")} AND {same_text("n", "x", staged.names)})"""
+    if staged.is_set:  # The new form of a combined change is a copy of the live row.
+        is_the_mistakes_row += f" AND NOT EXISTS (SELECT FROM {staged.commits} c WHERE c.pgbr_row = p.pgbr_n)"
+    # Trusting the key of a row that a transaction deleted would not bring it back, so that keeps its reason.
+    actions = "'update', 'insert'" if staged.changes.is_compared else "'update'"
+    session.execute(f"""
+        UPDATE {staged.plan} p SET pgbr_conflict = '{reasons.REUSED_KEY}', pgbr_round = 0, pgbr_columns = NULL
+        FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
+        AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
+
+
+def named_parents(session: Session, oid: int) -> list[tuple[int, str]]:
+    """Return the OIDs of the tables that a column refers to only by its name, each with that column."""
+    return session.execute(NAMED_PARENTS, [oid]).fetchall()
+
+
+def _mark_by_number(session: Session, staged: Staged, other: Description) -> None:
+    """Mark the returning rows that have the ID of a stranger in `other`, where no constraint would notice.
+
+    The ID is in a column such as user_id without a foreign key, or in their own key such as (id, created_at).
+    """
+    key = numbered_key(session, other)
+    if key is None or not key.is_plain:
+        return
+    names = [name for oid, name in named_parents(session, staged.live.table.oid) if oid == other.table.oid]
+    reason = reasons.PARENT_REUSED.format(other.name)
+    if other.table == staged.live.table and len(other.key) > 1 and identifies_rows(session, other, key.name):
+        names = [key.name]
+        reason = reasons.REUSED_KEY
+    for name in names:
+        session.execute(f"""
+            UPDATE {staged.plan} p SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = 0
+            FROM {other.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
+            AND {key.number("x")} = p.{quote_identifier(name)} AND {staged.strangers[other.table.oid]}""")

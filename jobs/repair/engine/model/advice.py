@@ -1,0 +1,156 @@
+"""The advice for a report's conflicts, which pages, commands and errors all present.
+
+It proposes only options that lose nothing. Adjusting a counter and trusting keys are the user's decisions.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from jobs.repair.engine.model import reasons
+from jobs.repair.engine.model.report import Conflict, RepairReport
+from pgbr.util.text import format_names
+
+# Such as updated_at, lastModified and write_date, but not password_changed_at.
+CHANGE_TIME = re.compile(
+    r"((date|time|last|row|sys)_?)*(updated?|modified|modification|changed|edited|write|mtime)"
+    r"(_?(at|on|date|time|timestamp|ts|unix|epoch|ms|utc|gmt))*",
+    re.IGNORECASE,
+)
+COUNT = re.compile(r"num_.+|numchild(ren)?|num[A-Z].*|(.+_)?count|.+Count")
+KEEP_ADVICE = "To revert those rows except for such a column, use `--keep-column`."
+ADJUST_ADVICE = (
+    "If a number is a total that later writes added to, take back only the mistake's difference with "
+    "`--adjust-column {}`. If it was corrected or set on purpose, keep it."
+)
+SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
+ONLY_DELETES = "Do not skip the conflicts: the repair would delete rows, and bring nothing back."
+LEAVES_OUT = "Do not skip the conflicts: other rows may depend on those of {} that would be left out."
+SPLITS = (
+    "Do not skip the conflicts: inserted rows would stay, but rows of {} that may belong to them would be "
+    "deleted."
+)
+INSTEAD_OF_SPLITTING = (
+    "Instead of skipping, first revert the later edits, which the table's history lists. Or delete the rows "
+    "with conflicts and their related rows yourself. To keep such a row, preview again, and leave it and its "
+    "related rows out with `--where`, as in {}<>VALUE."
+)
+KEEP_TIME = "Keep the later value of {}, which only records when the row was last changed."
+# These conflicts keep a row that the mistake inserted, so nothing was to come back for them.
+OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.REFERRED_TO)
+
+
+@dataclass(frozen=True)
+class Advice:
+    report: RepairReport
+
+    @property
+    def keep_columns(self) -> list[str]:
+        """The columns whose later values it proposes to keep."""
+        names: set[str] = set()
+        for conflict in self.report.conflicts:
+            names.update(self.change_times(conflict))
+        return sorted(names)
+
+    @property
+    def counts(self) -> list[str]:
+        """The counters whose names say that they count other rows, so that adjusting is usually right."""
+        return [name for name in self.report.counters if COUNT.fullmatch(name.rpartition(".")[2].strip('"'))]
+
+    @property
+    def remaining(self) -> list[Conflict]:
+        """The conflicts that `keep_columns` does not resolve."""
+        return [one for one in self.report.conflicts if not self._is_resolved(one)]
+
+    @property
+    def against_skipping(self) -> str:
+        """Why skipping the conflicts would do harm, or ""."""
+        report = self.report
+        deletes = any(table.deleted for table in report.tables)
+        misses_rows = any(one.template not in OF_INSERTS for one in report.conflicts)
+        if deletes and misses_rows and not self._restores_anything():
+            return ONLY_DELETES
+        if report.needed:
+            return LEAVES_OUT.format(format_names(report.needed))
+        if report.dependent:
+            return SPLITS.format(format_names(report.dependent))
+        return ""
+
+    @property
+    def without_inserts(self) -> list[str]:
+        """The options that revert only a preview's other changes, if skipping would split inserted rows."""
+        kinds = {group.kind for group in self.report.groups if group.rows > group.unchanged}
+        if not (self.report.dependent and "inserted" in kinds):
+            return []
+        return [f"--only={kind}" for kind in sorted(kinds - {"inserted"})]
+
+    def instead_of_splitting(self, column: str) -> str:
+        """Return the ways to keep inserted rows together. `column` identifies the rows with conflicts."""
+        ways = INSTEAD_OF_SPLITTING.format(column)
+        if not self.without_inserts:
+            return ways
+        return f"{ways} To keep all inserted rows, use `{' '.join(self.without_inserts)}`."
+
+    @property
+    def options(self) -> str:
+        """The options to add to the command that applies the preview. They may only preview it again."""
+        words = []
+        for name in self.keep_columns:
+            words += ["--keep-column", name]
+        if self.can_apply and self.remaining:
+            words.append("--skip-conflicts")
+        elif not self.can_apply:
+            words += [*self.without_inserts, "--preview"]
+        return shlex.join(words)
+
+    @property
+    def can_apply(self) -> bool:
+        """Keeping columns changes what skipping would do, so the two together need another preview."""
+        return not self.remaining or not (self.keep_columns or self.against_skipping)
+
+    def change_times(self, conflict: Conflict) -> list[str]:
+        return [name for name in conflict.columns if name in self.report.change_times.get(conflict.table, ())]
+
+    def remedy(self, conflict: Conflict) -> str:
+        if self._is_resolved(conflict):
+            return KEEP_TIME.format(format_names(conflict.columns))
+        remedy = (
+            reasons.KEEP if conflict.columns else reasons.REMEDIES.get(conflict.template, reasons.CORRECT)
+        )
+        if conflict.template == reasons.TAKEN and conflict.table in self.report.doubted:
+            remedy = reasons.TRUST  # The conflicting row is somebody else's, and must stay.
+        if self.against_skipping:
+            return remedy.resolving
+        return f"{remedy.resolving} {remedy.skipping}".strip()
+
+    def sentences(self) -> Iterator[str]:
+        """Yield the advice for a repair that the conflicts have stopped."""
+        report = self.report
+        for name in self.keep_columns:
+            option = f"`--keep-column {shlex.quote(name)}`"
+            yield f"The column {name} only records when a row was last changed, so use {option}."
+        if report.counters:
+            yield ADJUST_ADVICE.format(shlex.quote(report.counters[0]))
+        if report.edited_columns:
+            yield f"To bring deleted rows back without their edits, use `{report.discard_options}`."
+        if any(conflict.columns for conflict in self.remaining):
+            yield KEEP_ADVICE
+        if self.against_skipping:
+            yield self.against_skipping
+            yield from dict.fromkeys(self.remedy(one) for one in self.remaining if not one.columns)
+        elif self.remaining:
+            yield SKIP_ADVICE if report.has_changes else "No other row needs a change."
+
+    def _restores_anything(self) -> bool:
+        """The time of a last change does not count. Only a preview's groups show that."""
+        rows = sum(one.inserted + one.updated + len(one.added_columns) for one in self.report.tables)
+        for group in self.report.groups:
+            if group.columns and all(map(CHANGE_TIME.fullmatch, group.columns)):
+                rows -= group.rows - group.conflicts - group.unchanged
+        return rows > 0
+
+    def _is_resolved(self, conflict: Conflict) -> bool:
+        return bool(conflict.columns) and self.change_times(conflict) == conflict.columns

@@ -1,0 +1,329 @@
+"""The result of a repair, a preview or an Undo."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection
+from dataclasses import asdict, dataclass, field, replace
+from itertools import chain
+from typing import Any
+
+from jobs.repair.engine.model import reasons
+from jobs.repair.engine.model.nearby import Nearby
+from jobs.runtime.interface import FailedAtTarget
+from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
+
+MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
+MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
+MAX_TABLES_SHOWN = 10
+KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
+HOLDS_VALUE = 'it has the value of a returning row in "{}"'  # as a sample's `conflict`
+STOP_WRITERS = (
+    "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
+    "take the keys of the rows that should come back."
+)
+
+
+@dataclass(frozen=True)
+class TableReport:
+    """The rows that are changed in one table. `unchanged` counts those that already have their old state."""
+
+    name: str
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    unchanged: int = 0
+    conflicts: int = 0
+    added_columns: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return self.describe(is_preview=False)
+
+    def describe(self, *, is_preview: bool) -> str:
+        would = "would be " if is_preview else ""
+        counts = {"inserted": self.inserted, "updated": self.updated, "deleted": self.deleted}
+        parts = [f"{pluralize(count, 'row')} {would}{verb}" for verb, count in counts.items() if count]
+        parts += [f"the column {name} {would}added" for name in self.added_columns]
+        already = f" ({pluralize(self.unchanged, 'row')} already back)" if self.unchanged else ""
+        return f"{self.name}: {', '.join(parts) or 'no changes'}{already}"
+
+    @property
+    def has_changes(self) -> bool:
+        return bool(self.inserted or self.updated or self.deleted or self.added_columns)
+
+
+@dataclass(frozen=True)
+class Group:
+    """The rows of a table with one kind of change, which is among `KINDS`.
+
+    `columns` are those that were updated, or empty for a table's rarest combinations. `rows` includes the
+    `conflicts`, and those that are `unchanged` because they already have their old state.
+    """
+
+    id: str
+    table: str
+    kind: str
+    columns: list[str]
+    rows: int
+    conflicts: int = 0
+    unchanged: int = 0
+
+    def __str__(self) -> str:
+        change = self.kind
+        if self.kind == "updated":
+            change = f"{join_names(self.columns) or 'other columns'} changed"
+        return f"{pluralize(self.rows, 'row')} of {self.table}: {change}"
+
+
+@dataclass(frozen=True)
+class CommonValue:
+    """The value that the updates of the group with the ID `group` wrote most often, as in a `Sample`."""
+
+    group: str
+    column: str
+    value: str | None
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """The rows of a table that cannot be changed for one reason, such as "changed later in price".
+
+    `columns` are those that `Policy.keep_columns` would have to name to resolve the conflict.
+    """
+
+    table: str
+    reason: str
+    rows: int
+    columns: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return f"{pluralize(self.rows, 'row')} of {self.table}: {reasons.for_display(self.reason)}"
+
+    @property
+    def template(self) -> str:
+        return reasons.template_of(self.reason)
+
+    @property
+    def is_mixed(self) -> bool:
+        return self.template in reasons.MIXED_TEMPLATES
+
+    @property
+    def choices(self) -> list[str]:
+        """The fields of `Policy` that can resolve the conflict, besides skipping it."""
+        if self.template in reasons.CHOICES:
+            return [reasons.CHOICES[self.template]]
+        return ["keep_columns"] if self.columns else []
+
+
+@dataclass(frozen=True)
+class Unselected:
+    """Changes like those of a set of transactions, which others made in one table at about the same time.
+
+    The fields besides `rows` are a query for the row history. `columns` are those that the set updated.
+    """
+
+    table: str
+    kind: str
+    rows: int
+    since: str
+    until: str
+    columns: list[str]
+
+
+@dataclass(frozen=True)
+class Sample:
+    """One row as text, in the order of `columns`. `old` or `current` is None if the row is absent then.
+
+    `action` is "insert", "update", "delete", or "none" for a row that is only shown. `conflict` is the reason
+    why the action is not taken, or "". `key` names the identifying columns, and `changed` those that an
+    update sets.
+    """
+
+    table: str
+    action: str
+    columns: list[str]
+    old: list[str | None] | None
+    current: list[str | None] | None
+    key: list[str] = field(default_factory=list)
+    changed: list[str] = field(default_factory=list)
+    conflict: str = ""
+
+    @property
+    def stays(self) -> bool:
+        """Whether it is an inserted row that stays beside those which come back."""
+        return self.action == "none" and self.old is None
+
+
+@dataclass(frozen=True)
+class SkippedRows:
+    """A table's rows with conflicts. Each has its action, its reason and its whole values in UTF-8."""
+
+    table: str
+    columns: list[str]
+    rows: list[tuple[str, str, list[bytes | None]]]
+
+
+@dataclass(frozen=True)
+class RepairReport:
+    """The counts leave out the rows with conflicts. `blocked_seconds` is how long writers had to wait.
+
+    `counters` are the numeric columns in conflict, as SCHEMA.TABLE.COLUMN. `left_out` are the tables with
+    changes that are not selected, and `referring` has patterns of other tables that refer to returning rows.
+    `skipped_kept` counts the rows in `skipped`. `edited_columns` has, by table, the columns that
+    `Policy.discard_edits` would have to name for all deleted rows to come back. `change_times` has, by table,
+    the columns in conflict that only record when a row was last changed. Other rows may depend on those in
+    conflict in the tables that are `needed`. In the `doubted` ones, new rows may have taken old keys. The
+    rows to delete in the `dependent` ones may belong to inserted rows that stay because of a conflict.
+
+    Only a preview has `groups`, `parts`, `nearby` and `sequence_statements`. A part has a table's deleted
+    rows, its inserted rows, or the updates of one column. Unlike groups, parts are listed even if
+    `Policy.groups` leaves them out.
+
+    Only `samples`, `common_values`, `notes` and `skipped` contain row values.
+    """
+
+    tables: list[TableReport]
+    conflicts: list[Conflict] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    blocked_seconds: float = 0.0
+    samples: list[Sample] = field(default_factory=list, repr=False)
+    groups: list[Group] = field(default_factory=list)
+    common_values: list[CommonValue] = field(default_factory=list, repr=False)
+    counters: list[str] = field(default_factory=list)
+    parts: list[Group] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+    referring: list[str] = field(default_factory=list)
+    sequence_statements: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list, repr=False)
+    skipped: list[SkippedRows] = field(default_factory=list, repr=False)
+    skipped_kept: int = 0
+    edited_columns: dict[str, list[str]] = field(default_factory=dict)
+    unselected: list[Unselected] = field(default_factory=list)
+    nearby: Nearby = field(default_factory=Nearby)
+    change_times: dict[str, list[str]] = field(default_factory=dict)
+    needed: list[str] = field(default_factory=list)
+    doubted: list[str] = field(default_factory=list)
+    dependent: list[str] = field(default_factory=list)
+
+    @property
+    def has_changes(self) -> bool:
+        return any(table.has_changes for table in self.tables)
+
+    @property
+    def shown_tables(self) -> list[TableReport]:
+        """The tables to list. If there are many, those with nothing to report would hide the others."""
+        if len(self.tables) <= MAX_TABLES_SHOWN:
+            return self.tables
+        return [table for table in self.tables if table != TableReport(table.name)]
+
+    def of_groups(self, ids: Collection[str]) -> RepairReport:
+        """Return the counts of only these groups. A conflict stays if it may be in one of them."""
+        groups = [group for group in self.groups if group.id in ids]
+        tables = []
+        for table in self.tables:
+            own = [group for group in groups if group.table == table.name]
+            if own:
+                tables.append(_count_groups(table, own))
+        conflicts = [one for one in self.conflicts if any(_may_have(group, one) for group in groups)]
+        return replace(self, tables=tables, conflicts=conflicts, groups=groups)
+
+    @property
+    def conflict_text(self) -> str:
+        """The number of rows with conflicts, and their tables and reasons."""
+        total = pluralize(sum(conflict.rows for conflict in self.conflicts), "row")
+        return f"{total} with conflicts ({join_first(list(map(str, self.conflicts)), MAX_NAMES_SHOWN, '; ')})"
+
+    @property
+    def discard_options(self) -> str:
+        """The options that bring back the rows which were edited and then deleted, or ""."""
+        names = sorted(set(chain(*self.edited_columns.values())))
+        return " ".join(f"--discard-edit {shlex.quote(name)}" for name in names)
+
+    @property
+    def locking_text(self) -> str:
+        """A sentence that says whether the repair is expected to block writers."""
+        needs_lock = any(one.updated or one.deleted or one.added_columns for one in self.tables)
+        if self.conflicts and {group.kind for group in self.groups} != {"deleted"}:
+            needs_lock = True  # Even a skipped update or delete is planned under the lock.
+        if needs_lock or self.sequence_statements:
+            return "The repair is expected to block writes to these tables and to those that they refer to."
+        return (
+            "The repair normally locks no table, unless one has an INSERT trigger or no key. It does lock "
+            "the parents of the returning rows against DELETE and FOR UPDATE."
+        )
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the counts as JSON, without warnings and samples."""
+        return {
+            "tables": [asdict(table) for table in self.tables],
+            "conflicts": [asdict(conflict) for conflict in self.conflicts],
+            "blocked_seconds": self.blocked_seconds,
+            "groups": [asdict(group) for group in self.groups],
+            "counters": self.counters,
+            "parts": [asdict(part) for part in self.parts],
+            "left_out": self.left_out,
+            "referring": self.referring,
+            "sequence_statements": self.sequence_statements,
+            "skipped_kept": self.skipped_kept,
+            "edited_columns": self.edited_columns,
+            "unselected": [asdict(one) for one in self.unselected],
+            "nearby": asdict(self.nearby),
+            "change_times": self.change_times,
+            "needed": self.needed,
+            "doubted": self.doubted,
+            "dependent": self.dependent,
+        }
+
+    @classmethod
+    def from_dict(cls, values: dict[str, Any]) -> RepairReport:
+        tables = [TableReport(**table) for table in values["tables"]]
+        conflicts = [Conflict(**conflict) for conflict in values["conflicts"]]
+        return cls(
+            tables,
+            conflicts,
+            blocked_seconds=values["blocked_seconds"],
+            groups=[Group(**group) for group in values.get("groups", [])],
+            counters=values.get("counters", []),
+            parts=[Group(**part) for part in values.get("parts", [])],
+            left_out=values.get("left_out", []),
+            referring=values.get("referring", []),
+            sequence_statements=values.get("sequence_statements", []),
+            skipped_kept=values.get("skipped_kept", 0),
+            edited_columns=values.get("edited_columns", {}),
+            unselected=[Unselected(**one) for one in values.get("unselected", [])],
+            nearby=Nearby.from_dict(values.get("nearby", {})),
+            change_times=values.get("change_times", {}),
+            needed=values.get("needed", []),
+            doubted=values.get("doubted", []),
+            dependent=values.get("dependent", []),
+        )
+
+
+def _may_have(group: Group, conflict: Conflict) -> bool:
+    if group.table != conflict.table or not group.conflicts:
+        return False
+    if group.columns and conflict.columns:
+        return not set(group.columns).isdisjoint(conflict.columns)
+    return True
+
+
+def _count_groups(table: TableReport, groups: list[Group]) -> TableReport:
+    reverted = dict.fromkeys(KINDS, 0)
+    for group in groups:
+        reverted[group.kind] += group.rows - group.conflicts - group.unchanged
+    return replace(
+        table,
+        inserted=reverted["deleted"],
+        updated=reverted["updated"],
+        deleted=reverted["inserted"],
+        unchanged=sum(group.unchanged for group in groups),
+        conflicts=sum(group.conflicts for group in groups),
+    )
+
+
+class HasConflicts(FailedAtTarget):
+    """Nothing was changed, because some rows have conflicts."""
+
+    def __init__(self, message: str, report: RepairReport, **values: Any) -> None:
+        super().__init__(message, **values)
+        self.report = report

@@ -1,0 +1,283 @@
+"""Finding the planned changes that would violate a constraint, or cascade to rows that were written later."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import count
+
+from psycopg import sql
+
+from jobs.repair.engine.model import reasons
+from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged
+from jobs.repair.engine.tables import catalog
+from jobs.repair.engine.tables.catalog import (
+    Check,
+    End,
+    Reference,
+    UniqueIndex,
+    column_list,
+    qualified,
+    same_text,
+)
+from jobs.restore.tables.batches import run_together
+from jobs.restore.target_server.sessions import Session
+from jobs.runtime.interface import JobFailed
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+MAX_ROUNDS = 100
+WRITTEN = "pgbr_action IN ('insert', 'update')"
+REPLACED = "pgbr_action IN ('update', 'delete')"
+SAME_ROW = "({0}.pgbr_leaf, {0}.pgbr_tid) = ({1}.tableoid, {1}.ctid)"
+
+# The table whose rows have a conflict, the reason, and a query for their numbers.
+Rule = tuple[Staged, str, str]
+
+
+class TooManyRounds(JobFailed):
+    """The checks keep finding conflicts."""
+
+
+def find_conflicts(
+    session: Session, tables: Sequence[Staged], references: Sequence[Reference], max_rounds: int
+) -> None:
+    """Mark the rows of the plans that have a conflict.
+
+    Skipping a row can cause more conflicts, as for its children, so the checks repeat until they find none.
+    """
+    constraints = catalog.constraints(session, [staged.live.table for staged in tables])
+    indexes: list[tuple[Staged, UniqueIndex]] = []
+    statements: list[str] = []
+    for staged, (own_checks, own_indexes) in zip(tables, constraints, strict=True):
+        statements += _marking_violations(staged, own_checks)
+        for index in own_indexes:
+            indexes.append((staged, index))
+            if index.exclusion:  # Its operators cannot be hashed, so every pair of rows would be compared.
+                statements.append(f"CREATE INDEX ON {staged.plan} {index.exclusion}")
+    run_together(session, statements)
+    by_oid = {staged.live.table.oid: staged for staged in tables}
+    for number in count(1):
+        checks = _Round(number, by_oid)
+        if not _mark(session, checks.rules(indexes, references), number):
+            return
+        for key in references:
+            checks.delete_unreplaced(session, key)
+        if number == max_rounds:
+            raise TooManyRounds(
+                f"Rows have conflicts, which spread through a chain of more than {max_rounds} rows that "
+                "refer to each other. Restore the tables into a new database, and copy the rows manually."
+            )
+
+
+def _mark(session: Session, rules: Sequence[Rule], number: int) -> bool:
+    """Apply the rules of a round, and return whether they found any conflict."""
+    statements = []
+    for staged, reason, query in rules:
+        statements.append(f"""
+            WITH found AS MATERIALIZED ({query})
+            UPDATE {staged.plan} SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = {number}
+            WHERE pgbr_round = {NO_CONFLICT} AND pgbr_n IN (SELECT pgbr_n FROM found)""")
+    analyses = set()
+    for (staged, _, _), result in zip(rules, run_together(session, statements), strict=True):
+        if result.rowcount:
+            analyses.add(_analysis(staged))
+    run_together(session, analyses)
+    return bool(analyses)
+
+
+def _analysis(staged: Staged) -> str:
+    """Return the ANALYZE after new conflicts. Expecting one where there are many makes joins quadratic."""
+    return f"ANALYZE {staged.plan} (pgbr_round, pgbr_conflict, pgbr_action)"
+
+
+def _marking_violations(staged: Staged, checks: Sequence[Check]) -> Iterator[str]:
+    """Yield the statements that mark the rows which violate CHECK or NOT NULL."""
+    # The defaults of inserted rows are not known yet.
+    unknown = {column.name for column in staged.stored} - set(staged.names)
+    cases = [
+        f"""WHEN {WRITTEN if unknown.isdisjoint(check.columns) else "pgbr_action = 'update'"}
+            AND {check.scope} AND NOT ({check.expression})
+            THEN {sql.quote(reasons.VIOLATION.format(check.name))}"""
+        for check in checks
+    ]
+    if cases:
+        reason = f"CASE {' '.join(cases)} END"
+        yield f"""
+            UPDATE {staged.plan} SET pgbr_conflict = {reason}, pgbr_round = 0
+            WHERE pgbr_conflict IS NULL AND {reason} IS NOT NULL"""
+    yield _analysis(staged)
+
+
+def conflicting_rows(staged: Staged, index: UniqueIndex) -> str:
+    """Return a query for the positions of the live rows that have a conflict's value in an index."""
+    values, equal = _index_values(index)
+    reason = sql.quote(reasons.TAKEN.format(index.name))
+    return f"""SELECT l.tableoid, l.ctid
+        FROM (SELECT {values} FROM {staged.plan} p WHERE pgbr_conflict = {reason}) i
+        JOIN (SELECT tableoid, ctid, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}"""
+
+
+def _index_values(index: UniqueIndex) -> tuple[str, str]:
+    """Return a select list with a row's values in an index, and the condition that those of i and l clash."""
+    names = [f"k{number}" for number in range(len(index.expressions))]
+    values = ", ".join(f"{one} AS {name}" for one, name in zip(index.expressions, names, strict=True))
+    lefts = qualified("i", names)
+    rights = qualified("l", names)
+    operators = index.operators
+    if index.nulls_equal:  # Arrays treat NULLs as equal and, unlike IS NOT DISTINCT FROM, can be hashed.
+        lefts = [f"ARRAY[{one}]" for one in lefts]
+        rights = [f"ARRAY[{one}]" for one in rights]
+        operators = ["="] * len(names)
+    return values, catalog.compare(lefts, operators, rights, index.collations)
+
+
+@dataclass(frozen=True)
+class _Round:
+    """The rules of one round. They ignore its own findings, so that their order does not matter."""
+
+    number: int
+    tables: dict[int, Staged]
+
+    def rules(
+        self, indexes: Sequence[tuple[Staged, UniqueIndex]], references: Sequence[Reference]
+    ) -> list[Rule]:
+        """Return the rules for the unique indexes, then those for both ends of each foreign key."""
+        rules: list[Rule] = []
+        for staged, index in indexes:
+            rules += self.unique_rules(staged, index)
+        for key in references:
+            rules += self.child_rules(key)
+            rules += self.parent_rules(key)
+            rules += self.reuse_rules(key)
+        return rules
+
+    def planned(self, staged: Staged, condition: str) -> str:
+        """Return a subquery for the changes that had no conflict at the start of the round."""
+        return f"(SELECT * FROM {staged.plan} WHERE pgbr_round >= {self.number} AND {condition})"
+
+    def unique_rules(self, staged: Staged, index: UniqueIndex) -> Iterator[Rule]:
+        """Yield the rules for a value that a live row or another written one has. Neither may give way."""
+        if not (staged.has_inserts or (staged.updates_any(index.key) if index.key else staged.changed)):
+            return
+        values, equal = _index_values(index)
+        incoming = f"""(SELECT pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {values}
+            FROM {self.planned(staged, WRITTEN)} p WHERE {index.condition})"""
+        # Deletes run first, then updates in no particular order, then inserts.
+        gives_way = f"""w.pgbr_action = 'delete' OR {index.deferrable} OR i.pgbr_action = 'insert'
+            OR w.pgbr_n = i.pgbr_n"""
+        reason = reasons.TAKEN.format(index.name)
+        taken = f"""
+            SELECT i.pgbr_n FROM {incoming} i
+            JOIN (SELECT tableoid, ctid, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}
+            LEFT JOIN {self.planned(staged, REPLACED)} w ON {SAME_ROW.format("w", "l")}
+            WHERE w.pgbr_n IS NULL OR NOT ({gives_way})"""
+        yield staged, reason, taken
+        if staged.changed or index != staged.live.identity:
+            pairs = f"SELECT i.pgbr_n FROM {incoming} i WHERE EXISTS (SELECT FROM {incoming} l WHERE {equal}"
+            yield staged, reason, f"{pairs} AND l.pgbr_n <> i.pgbr_n)"
+
+    def child_rules(self, key: Reference) -> Iterator[Rule]:
+        """Yield the rules for rows that get a reference to a parent, which must be there afterwards."""
+        child, parent = self.tables.get(key.child.root), self.tables.get(key.parent.root)
+        columns = key.child.columns
+        if child is None or not (child.has_inserts or child.updates_any(columns)):
+            return
+        rows = f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
+            WHERE {" AND ".join(f"{column} IS NOT NULL" for column in qualified("c", columns))}"""
+        if child.changed:
+            rows += f""" AND NOT EXISTS (SELECT FROM {key.child.source} l
+                WHERE {SAME_ROW.format("c", "l")} AND ({same_text("c", "l", columns)}) IS TRUE)"""
+        matches = key.matches("x", "c")
+        if parent is not None:
+            # Another row may have taken the key of a parent that is skipped, and must not get its children.
+            skipped = f"pgbr_round < {self.number}"
+            reason = reasons.PARENT_SKIPPED.format(key.parent.name)
+            inserted = f"(SELECT * FROM {parent.plan} WHERE {skipped} AND pgbr_action = 'insert')"
+            updated = f"""(SELECT o.* FROM {parent.old} o JOIN {parent.new} n USING (pgbr_n)
+                WHERE pgbr_n IN (SELECT pgbr_n FROM {parent.plan} WHERE {skipped})
+                AND NOT {same_text("o", "n", key.parent.columns)})"""
+            for parents in (inserted, updated):
+                in_scope = f"(SELECT * FROM {parents} p WHERE {key.parent.scope})"
+                yield child, reason, f"{rows} AND EXISTS (SELECT FROM {in_scope} x WHERE {matches})"
+        if is_stranger := child.strangers.get(key.parent.root):
+            has_stranger = self._exists_afterwards(key.parent, f"{matches} AND {is_stranger}")[0]
+            yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_stranger}"
+        absent = " AND ".join(f"NOT {exists}" for exists in self._exists_afterwards(key.parent, matches))
+        yield child, reasons.PARENT_MISSING.format(key.parent.name), f"{rows} AND {absent}"
+
+    def parent_rules(self, key: Reference) -> Iterator[Rule]:
+        """Yield the rules for rows that give up a referenced value, which would cascade or fail."""
+        parent, columns = self.tables.get(key.parent.root), key.parent.columns
+        if parent is None or not (parent.has_deletes or parent.updates_any(columns)):
+            return
+        rows = f"""SELECT p.pgbr_n FROM {self.planned(parent, REPLACED)} p
+            JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}
+            WHERE (p.pgbr_action = 'delete' OR NOT {same_text("p", "l", columns)})"""
+        untouched, *written = self._exists_afterwards(key.child, key.matches("l", "x"))
+        reason = reasons.REFERRED_TO.format(key.child.name)
+        yield parent, reason, f"{rows} AND {untouched}"
+        if parent.distrusts_keys:  # After `delete_unreplaced`, the old row's children are skipped instead.
+            rows += f" AND p.pgbr_n IN (SELECT pgbr_n FROM {parent.new})"
+        for exists in written:
+            yield parent, reason, f"{rows} AND {exists}"
+
+    def reuse_rules(self, key: Reference) -> Iterator[Rule]:
+        """Yield the rules that keep a child from passing to another parent with the same key."""
+        parent, child = self.tables.get(key.parent.root), self.tables.get(key.child.root)
+        if parent is None or not parent.distrusts_keys:
+            return
+        # A child that the repair leaves alone was written for the new parent, which must therefore stay.
+        has_child = self._exists_afterwards(key.child, key.matches("l", "x"))[0]
+        replaced = f"""SELECT pgbr_n FROM {self.planned(parent, "pgbr_action = 'update'")} p
+            JOIN {parent.displaced} USING (pgbr_n)
+            JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}"""
+        yield parent, reasons.REUSED_KEY, f"{replaced} WHERE {has_child}"
+        if child is not None:
+            yield child, reasons.PARENT_SKIPPED.format(key.parent.name), self._orphans(key, parent, child)
+
+    def delete_unreplaced(self, session: Session, key: Reference) -> None:
+        """Plan to delete the mistake's rows whose place an old row cannot take, because its parent is lost.
+
+        If they stayed, their own parents would have to stay too, and the conflict would spread to strangers.
+        """
+        parent, child = self.tables.get(key.parent.root), self.tables.get(key.child.root)
+        if not (parent and child and parent.distrusts_keys and child.distrusts_keys):
+            return
+        tables = (child.plan, child.old, child.mixed, child.displaced)
+        last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in tables)
+        added = session.execute(f"""
+            INSERT INTO {child.plan} (pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {column_list(child.names)})
+            SELECT greatest({last}) + row_number() OVER (), 'delete', p.pgbr_leaf, p.pgbr_tid,
+                {", ".join(qualified("n", child.names))}
+            FROM {child.pairs} JOIN {child.plan} p USING (pgbr_n)
+            WHERE n.pgbr_replaces AND NOT {same_text("o", "n", key.child.columns)}
+            AND pgbr_n IN ({self._orphans(key, parent, child)})
+            AND NOT EXISTS (SELECT FROM {child.plan} x
+                WHERE x.pgbr_action = 'delete' AND (x.pgbr_leaf, x.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid))""")
+        if added.rowcount:
+            child.has_deletes = True
+            session.execute(_analysis(child))
+
+    def _orphans(self, key: Reference, parent: Staged, child: Staged) -> str:
+        """Return a query for the old children whose parent does not get its key back from another row."""
+        names = [column.name for column in parent.live.columns if column.name in parent.names]
+        lost = f"""(SELECT d.* FROM {parent.displaced} d
+            JOIN {parent.live.source} l ON {parent.live.same_key("l", "d")}
+            WHERE NOT {same_text("l", "d", names)}
+            AND NOT EXISTS (SELECT FROM {self.planned(parent, WRITTEN)} p WHERE p.pgbr_n = d.pgbr_n))"""
+        keeps_parent = f"NOT n.pgbr_replaces AND {same_text('o', 'n', key.child.columns)}"
+        return f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
+            WHERE EXISTS (SELECT FROM {lost} x WHERE {key.matches("x", "c")})
+            AND NOT EXISTS (SELECT FROM {child.pairs} WHERE pgbr_n = c.pgbr_n AND {keeps_parent})"""
+
+    def _exists_afterwards(self, end: End, condition: str) -> list[str]:
+        """Return the conditions that a row x meets `condition`: one that is not touched, or a written one."""
+        live = f"SELECT FROM {end.source} x WHERE {condition}"
+        if (staged := self.tables.get(end.root)) is None:
+            return [f"EXISTS ({live})"]
+        replaced = self.planned(staged, REPLACED)
+        return [
+            f"EXISTS ({live} AND NOT EXISTS (SELECT FROM {replaced} w WHERE {SAME_ROW.format('w', 'x')}))",
+            f"EXISTS (SELECT FROM {self.planned(staged, f'{WRITTEN} AND {end.scope}')} x WHERE {condition})",
+        ]

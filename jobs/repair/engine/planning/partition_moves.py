@@ -1,0 +1,58 @@
+"""Recognize a row that has moved to another partition, and so has another key."""
+
+from __future__ import annotations
+
+from jobs.repair.engine.model import reasons
+from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.tables.catalog import Description, compare, qualified, same_text
+from jobs.repair.engine.tables.key_columns import seems_unique
+from jobs.restore.target_server.sessions import Session
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+PARTITIONING_COLUMNS = """
+SELECT attname::text FROM pg_partition_tree(%s::oid) JOIN pg_partitioned_table ON partrelid = relid
+JOIN pg_attribute ON attrelid = relid AND attnum = ANY (partattrs)
+"""
+
+
+def key_without_partitioning(session: Session, live: Description) -> list[str]:
+    """Return the columns of the key that a move keeps, or none if the table has no partitions."""
+    if live.table.kind != "p":
+        return []
+    partitioning = {name for (name,) in session.execute(PARTITIONING_COLUMNS, [live.table.oid])}
+    return [name for name in live.key if name not in partitioning]
+
+
+def mark_moved(session: Session, staged: Staged) -> None:
+    """Mark the wrongly inserted rows that seem to be gone, but are in another partition."""
+    is_same_row = _same_row(session, staged) if staged.has_deletes else ""
+    if is_same_row:
+        session.execute(f"""
+            UPDATE {staged.plan} p
+            SET pgbr_action = 'delete', pgbr_conflict = '{reasons.MOVED}', pgbr_round = 0
+            FROM {staged.new} n WHERE n.pgbr_n = p.pgbr_n AND p.pgbr_action = 'none'
+            AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = p.pgbr_n)
+            AND EXISTS (SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (
+                SELECT FROM {staged.plan} x WHERE (x.pgbr_leaf, x.pgbr_tid) = (l.pgbr_leaf, l.pgbr_tid)))""")
+
+
+def _same_row(session: Session, staged: Staged) -> str:
+    """Return the condition that the live row l is the moved row n, or "" if nothing would show that."""
+    live, rest = staged.live, key_without_partitioning(session, staged.live)
+    if live.identity is None or not rest:
+        return ""
+    places = [live.key.index(name) for name in rest]
+    operators = [live.identity.operators[place] for place in places]
+    same_key = compare(qualified("l", rest), operators, qualified("n", rest), [""] * len(rest))
+    if len(rest) == 1 and _may_be_id(session, live, rest[0]):
+        return same_key
+    # The rest of a key such as (sensor, time) identifies no row.
+    values = [name for name in staged.names if name not in live.key]
+    return f"{same_key} AND {same_text('l', 'n', values)}" if values else ""
+
+
+def _may_be_id(session: Session, live: Description, name: str) -> bool:
+    """Any one sign is enough, because a wrong guess only reports a conflict."""
+    has_default = any(column.name == name and column.has_default for column in live.columns)
+    return has_default or name.lower() == "id" or seems_unique(session, live, name)

@@ -1,0 +1,191 @@
+"""The rule that a transaction is reverted, and a preview applied, only once.
+
+Conflicts would not show a second time in a table without a key, whose rows would be duplicated, or in a
+counter that is adjusted.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from django.db.models import Q, QuerySet
+from django.utils import timezone
+
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import Conflict
+from jobs.models import DeletedRepair, PitrServer, RestoreJob
+from jobs.models.history import PREVIEW, REPAIR
+from jobs.pitr.recovery.times import format_time
+from jobs.repair.engine.model.report import RepairReport
+from pgbr.invocation import command
+
+
+class Revert(NamedTuple):
+    job_id: str
+    is_partial: bool
+
+
+def transactions_of(repair: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the transactions in a job's `repair` column. 1.1.0 recorded only one."""
+    return tuple(repair.get("transactions") or filter(None, [repair.get("transaction")]))
+
+
+def period_of(row: RestoreJob) -> tuple[datetime, datetime]:
+    """Return the times between which the changes that a job reverts may have been made."""
+    repair, own_time = row.repair or {}, row.completed_at or timezone.now()
+    earlier_form = [repair.get("at"), repair.get("at") if repair.get("transaction") else None]
+    start, end = repair.get("period") or earlier_form
+    if start is None:
+        start = (row.backup.created_at if row.backup else own_time).isoformat()
+    return datetime.fromisoformat(start), datetime.fromisoformat(end) if end else own_time
+
+
+def same_repairs(row: RestoreJob) -> QuerySet[RestoreJob]:
+    """Return the other repairs and previews with the same transactions, or with the rows of one preview."""
+    others = RestoreJob.objects.filter(mode__in=(REPAIR, PREVIEW)).exclude(id=row.id)
+    repair = row.repair or {}
+    if transactions_of(repair) and row.recovery:
+        key = "transaction" if repair["transaction"] else "transactions"
+        return others.filter(recovery__server_id=row.recovery["server_id"], **{f"repair__{key}": repair[key]})
+    origin = repair.get("preview_id") or str(row.id)
+    return others.filter(Q(id=origin) | Q(repair__preview_id=origin))
+
+
+def reverted_transactions(server: PitrServer) -> dict[str, Revert]:
+    """Return the job that has reverted each of a server's transactions, wholly or in part."""
+    found: dict[str, Revert] = {}
+    for job in _repairs(Q(recovery__server_id=str(server.pk))):
+        repair = job.repair or {}
+        if not _is_in_effect(job):
+            continue
+        report = RepairReport.from_dict(repair["result"])
+        if report.has_changes:
+            revert = Revert(str(job.id), _is_partial(repair, report) or job.undone_at is not None)
+            found |= dict.fromkeys(transactions_of(repair), revert)
+    return found
+
+
+def refuse_repeat(row: RestoreJob) -> list[RestoreJob]:
+    """Raise `Conflict` if the history shows that another job has made changes of `row`.
+
+    Return the jobs that may have committed changes in its target without recording that. Only the target can
+    tell.
+    """
+    others = _other_repairs(row)
+    for other in others:
+        if not _has_same_changes(row, other):
+            continue
+        repair = other.repair or {}
+        if other.changing:
+            raise Conflict(
+                f"Job {other.id} has the same changes, and its Undo or Redo has not ended. Try again in a "
+                "minute."
+            )
+        if other.undone_at and _is_in_effect(other):
+            raise Conflict(
+                f"Job {other.id} has made the same changes, and its Undo skipped some of them. Redo that job "
+                f"instead. {advice_for_rest(other)}"
+            )
+        if _is_in_effect(other):
+            refuse_applied(other, RepairReport.from_dict(repair["result"]))
+    unsettled = [other for other in others if other.temporary_name is not None]
+    return [other for other in unsettled if _has_same_changes(row, other)]
+
+
+def refuse_applied(other: RestoreJob, report: RepairReport) -> None:
+    """Raise `Conflict` because the job `other` has committed `report`, unless that changed nothing."""
+    if not report.has_changes:
+        return
+    repair = other.repair or {}
+    done = "applied this preview"
+    if transactions_of(repair):
+        done = "reverted this transaction" if repair["transaction"] else "reverted some of these transactions"
+    message = f"Job {other.id} has already {done}."
+    is_partial = _is_partial(repair, report)
+    if is_partial:
+        message += f" It skipped some rows. {advice_for_rest(other)}"
+    if is_partial and other.kept_name:
+        undo = command(f"undo {other.id}")
+        message += f" If nobody has used its rows since, you can instead first take it back with `{undo}`."
+    raise Conflict(message)
+
+
+def _is_partial(repair: Mapping[str, Any], report: RepairReport) -> bool:
+    return bool(report.conflicts or report.left_out or repair.get("keep_tables") or repair.get("groups"))
+
+
+def advice_for_rest(row: RestoreJob) -> str:
+    """Say how to revert the changes that a job leaves out. The period of one commit has only that commit."""
+    source = "start another preview"
+    if transactions_of(row.repair or {}):
+        first, last = period_of(row)
+        start, end = (shlex.quote(format_time(at)) for at in (first - timedelta(microseconds=1), last))
+        source = f"preview the period with `--at {start} --until {end}`"
+    return (
+        f"To revert the rest later, {source}, and select only the remaining tables, kinds, columns or rows."
+    )
+
+
+def repaired_before(row: RestoreJob) -> dict[str, str]:
+    """Return, by table, a job that has changed it to revert some of the same time as `row`.
+
+    A job whose outcome is not known yet may have changed any table, so it has the key "".
+    """
+    start, end = period_of(row)
+    found = {}
+    for other in _other_repairs(row):
+        # Two sets of transactions are exact, and `refuse_repeat` compares those.
+        are_exact = transactions_of(row.repair or {}) and transactions_of(other.repair or {})
+        other_start, other_end = period_of(other)
+        if are_exact or other_end < start or end < other_start or not _has_same_target(row, other):
+            continue
+        if other.temporary_name is not None:
+            found[""] = str(other.id)
+        elif other.changing or _is_in_effect(other):
+            tables = RepairReport.from_dict((other.repair or {})["result"]).tables
+            found |= {table.name: str(other.id) for table in tables if table.has_changes}
+    return found
+
+
+def _other_repairs(row: RestoreJob) -> list[RestoreJob]:
+    """Return the repairs that may have the same target, including those whose jobs were deleted."""
+    related = Q(target_name=row.target_name)
+    if row.recovery:  # The database may have been renamed.
+        related |= Q(recovery__server_id=row.recovery["server_id"])
+    return [job for job in _repairs(related) if job.id != row.id]
+
+
+def _repairs(related: Q) -> list[RestoreJob]:
+    jobs = RestoreJob.objects.filter(related, mode=REPAIR).select_related("database")
+    return [*jobs.defer("log"), *(each.as_job() for each in DeletedRepair.objects.filter(related))]
+
+
+def _has_same_changes(row: RestoreJob, other: RestoreJob) -> bool:
+    ours, theirs = row.repair or {}, other.repair or {}
+    if transactions_of(ours):
+        is_shared = not set(transactions_of(ours)).isdisjoint(transactions_of(theirs))
+        return is_shared and _server_id(row) == _server_id(other)
+    return (ours.get("preview_id") or str(row.id)) in (str(other.id), theirs.get("preview_id"))
+
+
+def _has_same_target(row: RestoreJob, other: RestoreJob) -> bool:
+    if row.target_name != other.target_name or row.database is None or other.database is None:
+        return False
+    if row.database == other.database:
+        return True
+    return conninfo_for(row.database).server == conninfo_for(other.database).server
+
+
+def _is_in_effect(row: RestoreJob) -> bool:
+    """Return whether a job has recorded changes, of which its Undo has not taken all back."""
+    repair = row.repair or {}
+    if not repair.get("result") or repair.get("stopped_by_conflicts"):
+        return False
+    return row.undone_at is None or bool((repair.get("undo") or {}).get("conflicts"))
+
+
+def _server_id(row: RestoreJob) -> str | None:
+    return row.recovery["server_id"] if row.recovery else None

@@ -1,0 +1,175 @@
+"""The changes of several transactions, from their loading until `combining` leaves one for each row.
+
+Each row must end as if the transactions were reverted one at a time, newest first, with the same options. So
+each transaction's change of a row is staged and selected by itself. `Staged.commits` describes these changes:
+
+- `pgbr_chain`, `pgbr_commit`, `pgbr_mixed` and `pgbr_origin` are from the file "commits".
+- `pgbr_reason` and `pgbr_columns` are those of a conflict that is known before the plan is made.
+- `pgbr_row` is the number of the combined change that it has become a part of.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+
+from jobs.repair.engine.model import reasons
+from jobs.repair.engine.staging import edits
+from jobs.repair.engine.staging.staged import Loader, Staged
+from jobs.repair.engine.tables.catalog import column_list, qualified, same_text
+from jobs.restore.target_server.sessions import Session
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+LINKS = "pg_temp.pgbr_links"
+
+
+@contextmanager
+def hashed_joins(session: Session) -> Iterator[None]:
+    """Avoid nested loops, which are quadratic on tables without indexes whose rows are underestimated."""
+    session.execute("SET LOCAL enable_nestloop = off")
+    yield
+    session.execute("SET LOCAL enable_nestloop = on")
+
+
+def load_own_changes(session: Session, staged: Staged, load: Loader, discarded: Collection[str]) -> None:
+    """Replace the first and the last form of each row with the changes in between, if those are known.
+
+    The plan must still have all old rows. The replaced forms stay in `staged.ends`.
+    """
+    columns = column_list(["pgbr_n", *staged.names])
+    session.execute(f"""
+        CREATE TEMPORARY TABLE {staged.commits} (
+            pgbr_n bigint, pgbr_chain bigint, pgbr_commit bigint, pgbr_mixed bool, pgbr_origin text,
+            pgbr_reason text, pgbr_columns text[], pgbr_row bigint, pgbr_edited text[]
+        ) ON COMMIT DROP""")
+    load(
+        staged.index,
+        "commits",
+        f"{staged.commits} (pgbr_n, pgbr_chain, pgbr_commit, pgbr_mixed, pgbr_origin)",
+    )
+    is_split = f"pgbr_n IN (SELECT pgbr_chain FROM {staged.commits} WHERE pgbr_origin = 'wal')"
+    session.execute(f"""
+        ANALYZE {staged.commits}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n);
+        CREATE TEMPORARY TABLE {staged.ends} ON COMMIT DROP AS
+        SELECT false AS pgbr_is_last, {columns} FROM {staged.plan} WHERE {is_split}
+        UNION ALL SELECT true, {columns} FROM {staged.new} WHERE {is_split};
+        DELETE FROM {staged.plan} WHERE {is_split};
+        DELETE FROM {staged.new} WHERE {is_split};
+        DELETE FROM {staged.mixed} WHERE {is_split};
+        UPDATE {staged.commits} SET pgbr_reason = '{reasons.MIXED}' WHERE pgbr_n IN (TABLE {staged.mixed})""")
+    load(staged.index, "own_old", f"{staged.plan} ({columns})")
+    load(staged.index, "own_new", f"{staged.new} ({columns})")
+    session.execute(f"ANALYZE {staged.ends}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n)")
+    edits.find_edits(session, staged)
+    edits.discard(session, staged, discarded)
+
+
+def doubt_unread(session: Session, staged: Staged) -> None:
+    """Make conflicts of the rows whose single changes are unknown, because a selection may split those."""
+    if staged.is_set:
+        session.execute(f"""
+            WITH doubted AS (
+                UPDATE {staged.commits} SET pgbr_reason = '{reasons.UNREAD}'
+                WHERE pgbr_origin = 'unread' AND pgbr_reason IS NULL RETURNING pgbr_n
+            )
+            INSERT INTO {staged.mixed} TABLE doubted""")
+
+
+def link_changes(session: Session, staged: Staged) -> None:
+    """Create `LINKS`, which orders the changes of each row. The caller drops it.
+
+    A revert finds a row by its key, so a change continues the one that last left or deleted a row with that
+    key. Without a key, it continues its chain. For each change, `pgbr_earlier` is the one that it continues,
+    and `pgbr_row` is the row's newest. `pgbr_displaced` says that another row was given its key next.
+    """
+    key = staged.live.key or ["pgbr_chain"]
+    old_key = ", ".join(qualified("o" if staged.live.key else "c", key))
+    new_key = ", ".join(qualified("n" if staged.live.key else "c", key))
+    # Within a commit, a key is first given up, then free after a delete or before an insert, and then taken.
+    events = f"""
+        SELECT pgbr_n, pgbr_commit, 0 AS pgbr_order, false AS pgbr_ends, {old_key}
+        FROM {staged.pairs} JOIN {staged.commits} c USING (pgbr_n)
+        UNION ALL SELECT pgbr_n, pgbr_commit, pgbr_order, pgbr_order = 1, {old_key}
+        FROM {staged.plan} o JOIN {staged.commits} c USING (pgbr_n), generate_series(0, 1) AS pgbr_order
+        UNION ALL SELECT pgbr_n, pgbr_commit, 2, false, {new_key}
+        FROM {staged.new} n JOIN {staged.commits} c USING (pgbr_n)
+        WHERE NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n)
+        UNION ALL SELECT pgbr_n, pgbr_commit, 3, true, {new_key}
+        FROM {staged.new} n JOIN {staged.commits} c USING (pgbr_n)"""
+    session.execute(f"""
+        CREATE TEMPORARY TABLE {LINKS} AS
+        SELECT pgbr_n, pgbr_n AS pgbr_row, max(earlier) AS pgbr_earlier,
+            bool_or(is_displaced) AS pgbr_displaced
+        FROM (
+            SELECT pgbr_n,
+                CASE WHEN NOT pgbr_ends AND lag(pgbr_ends) OVER w AND lag(pgbr_commit) OVER w < pgbr_commit
+                    THEN lag(pgbr_n) OVER w END AS earlier,
+                pgbr_ends AND (lead(pgbr_ends) OVER w OR lead(pgbr_commit) OVER w = pgbr_commit) IS TRUE
+                    AS is_displaced
+            FROM ({events}) AS events
+            WINDOW w AS (PARTITION BY {column_list(key)} ORDER BY pgbr_commit, pgbr_order)
+        ) AS neighbours GROUP BY pgbr_n;
+        CREATE UNIQUE INDEX ON {LINKS} (pgbr_n);
+        ANALYZE {LINKS}""")
+    # A join would read all links for each change of a long history. The subquery uses the index.
+    session.execute(f"""
+        WITH RECURSIVE members (newest, member) AS (
+            SELECT pgbr_n, pgbr_earlier FROM {LINKS} k WHERE pgbr_earlier IS NOT NULL
+            AND NOT EXISTS (SELECT FROM {LINKS} later WHERE later.pgbr_earlier = k.pgbr_n)
+            UNION ALL SELECT newest, (SELECT pgbr_earlier FROM {LINKS} WHERE pgbr_n = member)
+            FROM members WHERE member IS NOT NULL
+        )
+        UPDATE {LINKS} SET pgbr_row = newest FROM members WHERE pgbr_n = member;
+        ANALYZE {LINKS}""")
+
+
+def mark_ambiguous(session: Session, staged: Staged, by_old: Sequence[str], by_new: Sequence[str]) -> str:
+    """Mark the rows whose combined update meets the conditions, although one of its changes does not.
+
+    The queries return the changes that meet each `--where` and each `--where-new`. Return a query for the
+    marked changes. They must be kept, and make their row a conflict unless another selection leaves them out.
+    """
+    link_changes(session, staged)
+    has_old = f"SELECT pgbr_n FROM {staged.plan} UNION ALL SELECT pgbr_n FROM {staged.old}"
+    has_new = f"SELECT pgbr_n FROM {staged.new}"
+    session.execute(f"""
+        WITH unmatched AS (
+            SELECT pgbr_n FROM {LINKS} EXCEPT ({_intersection([*by_old, *by_new])})
+        ), ambiguous AS (
+            SELECT pgbr_row FROM {LINKS}
+            WHERE pgbr_earlier IS NULL AND pgbr_n IN ({_intersection([has_old, *by_old])})
+            AND pgbr_row IN ({_intersection([has_new, *by_new])})
+            INTERSECT SELECT pgbr_row FROM {LINKS} JOIN unmatched USING (pgbr_n)
+        )
+        UPDATE {staged.commits} c SET pgbr_reason = '{reasons.AMBIGUOUS}'
+        FROM {LINKS} k JOIN ambiguous USING (pgbr_row) WHERE k.pgbr_n = c.pgbr_n AND pgbr_reason IS NULL
+        -- An insert is marked too, because `--where-new` leaves out the delete that came before it.
+        AND c.pgbr_n IN (TABLE unmatched UNION ({has_new} EXCEPT ({has_old})));
+        DROP TABLE {LINKS}""")
+    return f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_reason = '{reasons.AMBIGUOUS}'"
+
+
+def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> None:
+    """Make a conflict of a delete and a later insert that together changed one of the selected columns.
+
+    Neither is an update, so selecting only updates would silently leave the row wrong.
+    """
+    if not (staged.is_set and staged.has_inserts and staged.has_deletes):
+        return
+    with hashed_joins(session):
+        link_changes(session, staged)
+        session.execute(f"""
+            WITH marked AS (
+                UPDATE {staged.commits} c SET pgbr_reason = '{reasons.RELOADED}'
+                FROM {LINKS} k JOIN {staged.new} n USING (pgbr_n)
+                JOIN {staged.plan} p ON p.pgbr_n = k.pgbr_earlier
+                WHERE c.pgbr_n = n.pgbr_n AND NOT {same_text("p", "n", columns)}
+                AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n) RETURNING c.pgbr_n
+            )
+            INSERT INTO {staged.mixed} TABLE marked EXCEPT TABLE {staged.mixed};
+            DROP TABLE {LINKS}""")
+
+
+def _intersection(queries: Sequence[str]) -> str:
+    return " INTERSECT ".join(f"({query})" for query in queries)

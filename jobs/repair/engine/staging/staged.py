@@ -1,0 +1,251 @@
+"""The temporary tables in the target that hold one table's changes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+
+from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
+from jobs.repair.engine.staging.fit import (
+    Fit,
+)
+from jobs.repair.engine.tables.catalog import Description, LiveColumn, same_text
+from jobs.repair.engine.tables.column_types import is_number
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+COPY_BYTES = 1 << 18
+NO_CONFLICT = 2**31 - 1
+# Equal values of these types are identical, unlike the numerics 1.0 and 1.00.
+EXACT_TYPES = frozenset({
+    "smallint", "integer", "bigint", "boolean", "uuid", "date",
+    "timestamp with time zone", "timestamp without time zone",
+})  # fmt: skip
+
+# Loads one part of the table at an index of `Changes.tables` into a table, given with its column list.
+Loader = Callable[[int, Part, str], None]
+
+
+@dataclass
+class Staged:
+    """One table's changes, in temporary tables that have its live column names and the number `pgbr_n`.
+
+    The changes pass through these phases. An Undo skips the second and the fourth.
+
+    1. Loading. `loading.stage` creates four tables. `new` has the rows to delete or update, as they are
+       expected to be, `old` the earlier form of the updated ones, and `plan` the rows to insert. `mixed` has
+       the numbers of a set's conflicts that no selection removes. For a set, `sets.load_own_changes` adds
+       `commits` and `ends`. In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted
+       one by its key. There are none unless it `has_replacements`.
+    2. Selecting. `choices.stage_chosen` removes the changes that the user has left out, which sets `is_cut`.
+       These tables keep what later phases need to know about them:
+
+       - `displaced`, from `reused_keys`, if it `distrusts_keys`: old rows whose keys may have been reused.
+       - `unselected`, from `counters`, if it `has_unselected`: all inserted and deleted rows.
+       - `staying`, from `staying`, if it `has_staying`: inserted rows that are not reverted.
+       - `groups`, from `groups`, if there are `group_ids`: the number of each change's group.
+    3. Fitting. `fit_check.require_fit` removes the old columns in `fit.unfit`, or refuses the repair.
+    4. Combining. `combining.combine_changes` leaves one change for each row of a set. `selected_columns`
+       are those that were `changed` before that. `staying.find_similar` then creates `similar` for the
+       staying rows, which is empty unless it `has_similar` ones.
+    5. Planning, for which writers wait. `matching` adds the updates and deletes to `plan`, and `conflicts`
+       checks them. `plan` then has a row for each change, in the form that it is to get, with:
+
+       - `pgbr_action`: insert, update, delete or none.
+       - `pgbr_leaf` and `pgbr_tid`: the position of the live row.
+       - `pgbr_conflict` and `pgbr_round`: why it is skipped, and the round of checks that found that.
+       - `pgbr_columns`: the columns of an update in which a later write conflicts.
+    6. Writing. `writing.rows.write_rows` carries out the plan.
+
+    `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
+    `adjusted` the counters. `strangers` has that module's conditions for this table and its parents.
+    """
+
+    index: int
+    changes: TableChanges
+    live: Description
+    missing: list[DroppedColumn]
+    fit: Fit = field(default_factory=Fit)
+    changed: list[str] = field(default_factory=list)
+    selected_columns: list[str] = field(default_factory=list)
+    has_inserts: bool = False
+    has_deletes: bool = False
+    has_replacements: bool = False
+    adjusted: list[str] = field(default_factory=list)
+    group_ids: dict[int, str] = field(default_factory=dict)
+    is_cut: bool = False
+    has_staying: bool = False
+    has_similar: bool = False
+    has_unselected: bool = False
+    has_doubted_keys: bool = False
+    distrusts_keys: bool = False
+    strangers: dict[int, str] = field(default_factory=dict)
+
+    @property
+    def old(self) -> str:
+        return f"pg_temp.pgbr_old_{self.index}"
+
+    @property
+    def new(self) -> str:
+        return f"pg_temp.pgbr_new_{self.index}"
+
+    @property
+    def plan(self) -> str:
+        return f"pg_temp.pgbr_plan_{self.index}"
+
+    @property
+    def mixed(self) -> str:
+        return f"pg_temp.pgbr_mixed_{self.index}"
+
+    @property
+    def is_set(self) -> bool:
+        return self.fit.hints.is_set
+
+    @property
+    def commits(self) -> str:
+        return f"pg_temp.pgbr_commits_{self.index}"
+
+    @property
+    def ends(self) -> str:
+        return f"pg_temp.pgbr_ends_{self.index}"
+
+    @property
+    def groups(self) -> str:
+        return f"pg_temp.pgbr_groups_{self.index}"
+
+    @property
+    def staying(self) -> str:
+        return f"pg_temp.pgbr_staying_{self.index}"
+
+    @property
+    def similar(self) -> str:
+        return f"pg_temp.pgbr_similar_{self.index}"
+
+    @property
+    def unselected(self) -> str:
+        return f"pg_temp.pgbr_unselected_{self.index}"
+
+    @property
+    def displaced(self) -> str:
+        return f"pg_temp.pgbr_displaced_{self.index}"
+
+    @property
+    def pairs(self) -> str:
+        """The join of the updated rows' old form (o) with their new form (n)."""
+        return f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
+
+    @property
+    def names(self) -> list[str]:
+        """The columns for which the changes have values."""
+        return [column.name for column in self.changes.columns]
+
+    @property
+    def columns(self) -> list[LiveColumn]:
+        added = (
+            LiveColumn(one.name, one.type, collate=one.collation and f" COLLATE {one.collation}")
+            for one in self.missing
+        )
+        if not self.fit.unfit:
+            return [*self.live.columns, *added]
+        columns = [LiveColumn(name, one.column.type) for name, one in self.fit.unfit.items()]
+        for column in (*self.live.columns, *added):
+            must_wait = column.generated and column.name not in self.live.key  # It may read an unfit one.
+            if column.name not in self.fit.unfit and not must_wait:
+                columns.append(column)
+        return columns
+
+    @property
+    def stored(self) -> list[LiveColumn]:
+        return [column for column in self.columns if not column.generated]
+
+    @property
+    def numbers(self) -> list[str]:
+        """The numeric columns of the changes, without the key."""
+        names = set(self.names) - set(self.live.key)
+        return [one.name for one in self.stored if one.name in names and is_number(one.base_type)]
+
+    @property
+    def later_columns(self) -> list[LiveColumn]:
+        """The columns that were added after the changes' whole rows were read."""
+        if not self.changes.whole_rows:
+            return []
+        names = set(self.names)
+        return [column for column in self.stored if column.name not in names]
+
+    @property
+    def rows(self) -> str:
+        """A subquery for the live rows with their positions. The missing columns are NULL."""
+        columns = [quote_identifier(column.name) for column in self.live.columns]
+        columns += [f"NULL::{one.type} AS {quote_identifier(one.name)}" for one in self.missing]
+        return (
+            f"(SELECT tableoid AS pgbr_leaf, ctid AS pgbr_tid, {', '.join(columns)} FROM {self.live.source})"
+        )
+
+    def with_commits(self, rows: str) -> str:
+        """Return a subquery that adds `pgbr_commit` to numbered rows. Outside a set, all have the same."""
+        if not self.is_set:
+            return f"(SELECT r.*, 0::bigint AS pgbr_commit FROM {rows} r)"
+        # OFFSET lets a join on the key and the commit use both. One key may have thousands of changes.
+        return f"(SELECT r.*, c.pgbr_commit FROM {rows} r JOIN {self.commits} c USING (pgbr_n) OFFSET 0)"
+
+    def updates_any(self, names: Iterable[str]) -> bool:
+        """Return whether an update may change one of these columns."""
+        generated = [column.name for column in self.columns if column.generated and self.changed]
+        return not {*self.changed, *generated}.isdisjoint(names)
+
+
+def same_value(one: str, other: str, column: LiveColumn) -> str:
+    """Return `same_text` for one column, without the slow conversion to text if its type allows."""
+    name = quote_identifier(column.name)
+    is_equal = f"{one}.{name} IS NOT DISTINCT FROM {other}.{name}"
+    plain_type = re.sub(r"\(.*\)", "", column.base_type)  # without a length or a precision
+    if plain_type in EXACT_TYPES:
+        return f"({is_equal})"
+    if plain_type in ("text", "character varying"):
+        return f'({is_equal} COLLATE "C")'
+    if plain_type == "numeric":
+        return f"({is_equal} AND scale({one}.{name}) IS NOT DISTINCT FROM scale({other}.{name}))"
+    return same_text(one, other, [column.name])
+
+
+def describe_changes(session: Session, staged: Staged) -> None:
+    """Set the fields of `staged` that depend on its rows, and drop the updates that change nothing."""
+    analyze(session, staged)
+    columns = {column.name: column for column in staged.columns}
+    is_same = [same_value("o", "n", columns[name]) for name in staged.names]
+    is_update = "o.pgbr_n IS NOT NULL"
+    differences = ", ".join(f"bool_or({is_update} AND NOT {condition})" for condition in is_same)
+    # One query answers everything, because joining many rows is slow.
+    ((has_deletes, has_replacements, has_idle_updates, differs),) = session.execute(f"""
+        SELECT bool_or(o.pgbr_n IS NULL), bool_or(n.pgbr_replaces),
+            bool_or({" AND ".join([is_update, *is_same])}), ARRAY[{differences}]::bool[]
+        FROM {staged.new} n LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n""")
+    staged.changed = [name for name, differ in zip(staged.names, differs, strict=True) if differ]
+    staged.has_inserts = has_rows(session, staged.plan)
+    staged.has_deletes = bool(has_deletes)
+    staged.has_replacements = bool(has_replacements)
+    if has_idle_updates:
+        session.execute(f"""
+            DELETE FROM {staged.new} n USING {staged.old} o
+            WHERE o.pgbr_n = n.pgbr_n AND {same_text("o", "n", staged.changed)}""")
+        analyze(session, staged)
+
+
+def column_definition(staged: Staged, column: LiveColumn) -> str:
+    """Return a column of a temporary table. A domain would refuse the NULL of a column without values."""
+    generated = f" GENERATED ALWAYS AS ({column.generated}) STORED" if column.generated else ""
+    stored_type = column.base_type or column.type
+    if column.name in staged.fit.lengths or column.name in staged.fit.unfit:
+        stored_type = "text"  # The values that do not fit may turn out not to be needed.
+    return f"{quote_identifier(column.name)} {stored_type}{column.collate}{generated}"
+
+
+def has_rows(session: Session, rows: str) -> bool:
+    return session.execute(f"SELECT EXISTS (SELECT FROM {rows})").fetchone() == (True,)
+
+
+def analyze(session: Session, staged: Staged) -> None:
+    session.execute(f"ANALYZE {staged.old}, {staged.new}, {staged.plan}, {staged.mixed}")

@@ -1,0 +1,151 @@
+"""The counts and the sample rows of finished plans."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from jobs.repair.engine.model.changes import OtherChanges
+from jobs.repair.engine.model.reasons import MIXED
+from jobs.repair.engine.model.report import (
+    MAX_SAMPLES,
+    MAX_VALUE_CHARS,
+    Conflict,
+    RepairReport,
+    Sample,
+    TableReport,
+    Unselected,
+)
+from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.tables.catalog import qualified, same_text
+from jobs.repair.engine.tables.column_names import name_pattern
+from jobs.restore.tables.batches import run_together
+from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import decode_name, name_bytes
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+COUNTED = ("insert", "update", "delete", "none", "conflict")
+MAX_REASONS = 10  # of each table. Every combination of changed columns is a reason.
+
+
+def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
+    reports = []
+    conflicts = []
+    for staged, result in zip(tables, run_together(session, map(_counting_query, tables)), strict=True):
+        name = staged.live.name
+        actions = Counter[str]()
+        found = []
+        for action, reason, columns, count in result.rows:
+            actions["conflict" if reason else action] += count
+            if reason:
+                found.append(Conflict(name, reason, count, columns or []))
+        conflicts += _merge_reasons(found)
+        inserted, updated, deleted, unchanged, skipped = (actions[action] for action in COUNTED)
+        added = [column.name for column in staged.missing]
+        reports.append(TableReport(name, inserted, updated, deleted, unchanged, skipped, added))
+    return RepairReport(reports, conflicts)
+
+
+def _counting_query(staged: Staged) -> str:
+    return f"""
+        SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN '{MIXED}' ELSE pgbr_conflict END,
+            pgbr_columns, count(*)
+        FROM {staged.plan} p FULL JOIN {staged.mixed} m ON m.pgbr_n = p.pgbr_n
+        GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""
+
+
+def similar_changes(staged: Staged, others: Sequence[OtherChanges]) -> Iterator[Unselected]:
+    """Yield the other transactions' changes to a table that are of a kind which the repair reverts there."""
+    reverts = {"deleted": staged.has_inserts, "updated": staged.changed, "inserted": staged.has_deletes}
+    table = name_pattern(*staged.live.table.key)
+    for one in others:
+        if one.oid == staged.changes.oid and reverts[one.kind]:
+            columns = list(map(name_pattern, staged.changed)) if one.kind == "updated" else []
+            yield Unselected(table, one.kind, one.rows, one.since, one.until, columns)
+
+
+def _merge_reasons(found: list[Conflict]) -> list[Conflict]:
+    merged: dict[str, Conflict] = {}
+    for one in found:
+        reason = one.reason if one.reason in merged or len(merged) < MAX_REASONS else "other reasons"
+        earlier = merged.get(reason, Conflict(one.table, reason, 0))
+        columns = list(dict.fromkeys(earlier.columns + one.columns))
+        merged[reason] = Conflict(one.table, reason, earlier.rows + one.rows, columns)
+    return list(merged.values())
+
+
+def sample_values(alias: str, names: Sequence[str], max_chars: int = MAX_VALUE_CHARS) -> str:
+    """Return an SQL array of a row's values, shortened, for `decode_values`."""
+    texts = (
+        f"CASE num_nulls({column}) WHEN 0 THEN left(format('%s', {column}), {max_chars + 1}) END"
+        for column in qualified(alias, names)
+    )
+    return f"ARRAY[{', '.join(name_bytes(f'({text})') for text in texts)}]"
+
+
+def decode_values(values: Sequence[bytes | None]) -> list[str | None]:
+    texts = (None if value is None else decode_name(value) for value in values)
+    return [f"{text[:MAX_VALUE_CHARS]}…" if text and len(text) > MAX_VALUE_CHARS else text for text in texts]
+
+
+def sample_rows(session: Session, tables: Sequence[Staged]) -> list[list[Sample]]:
+    """Return each table's first rows with conflicts, and then its first rows that would be changed."""
+    samples: list[list[Sample]] = [[] for _ in tables]
+    for condition in ("pgbr_conflict IS NOT NULL", "pgbr_conflict IS NULL AND pgbr_action <> 'none'"):
+        results = run_together(session, [_sample_query(staged, condition) for staged in tables])
+        for staged, own, result in zip(tables, samples, results, strict=True):
+            own.extend(_sample(staged, row) for row in result.rows)
+    return samples
+
+
+def _sample_query(staged: Staged, condition: str) -> str:
+    """Return the query for the first planned rows that meet a condition, taken from all groups."""
+    names = staged.names
+    live = staged.live
+    current = "(l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)"
+    candidates = f"{staged.plan} c"
+    order = "pgbr_n"
+    if staged.group_ids:
+        candidates += f" JOIN {staged.groups} g USING (pgbr_n)"
+        order = "g.place, pgbr_n"
+    # An insert has no live row, but another row may have taken its key.
+    return f"""
+        SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
+            CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,
+            CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
+            (SELECT {sample_values("l", names)} FROM {staged.rows} l
+                WHERE {live.same_key("l", "x") if live.key else current})
+        FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
+        LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
+        LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n"""
+
+
+def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
+    action, conflict, planned, old, differs, now = row
+    wanted = planned if action == "insert" else old
+    changed = []
+    if old:
+        changed = [name for name, differ in zip(staged.changed, differs, strict=True) if differ]
+    return Sample(
+        staged.live.name,
+        action,
+        staged.names,
+        wanted and decode_values(wanted),
+        now and decode_values(now),
+        staged.live.key,
+        changed,
+        conflict or "",
+    )
+
+
+def _differing(staged: Staged) -> str:
+    return ", ".join(f"NOT {same_text('o', 'n', [name])}" for name in staged.changed)
+
+
+def _current_key(staged: Staged) -> str:
+    return ", ".join(
+        f"COALESCE(n.{name}, p.{name}) AS {name}" for name in map(quote_identifier, staged.live.key)
+    )

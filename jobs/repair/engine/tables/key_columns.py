@@ -1,0 +1,127 @@
+"""The columns that sequences fill, and whether such a column identifies a row by itself."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from jobs.repair.engine.tables.catalog import Description, restricted_tables
+from jobs.restore.tables.batches import fetch_each
+from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.wal.sequences import LOGGED_AHEAD
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
+MAX_ROWS_READ = 10_000  # to judge a column, while writers may be waiting
+PERIOD = "^20[0-9]{2}([-/][0-9]+){0,2}$"  # as in 2026, 2026/27 or 2026-01-31
+# The sequences (s) that the columns (a) of some tables and their partitions own, or use in defaults (d).
+COLUMN_SEQUENCES = """
+FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
+LATERAL (
+    SELECT objid FROM pg_depend WHERE (classid, refclassid, refobjid, refobjsubid)
+        = ('pg_class'::regclass, 'pg_class'::regclass, a.attrelid, a.attnum)
+    UNION SELECT refobjid FROM pg_depend
+    WHERE (classid, objid, refclassid) = ('pg_attrdef'::regclass, d.oid, 'pg_class'::regclass)
+) AS used (oid) JOIN pg_class s USING (oid) JOIN pg_namespace n ON n.oid = s.relnamespace
+JOIN pg_sequence q ON q.seqrelid = s.oid
+WHERE a.attrelid IN (
+    SELECT COALESCE(relid, root) FROM unnest(%s::oid[]) AS root LEFT JOIN pg_partition_tree(root) ON true)
+AND a.attnum > 0
+"""
+# Without a default, a trigger may change the sequence's numbers.
+IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
+    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(][^()]*[)]$', a.attidentity <> ''))"""
+COLUMNS = f"""
+SELECT n.nspname::text, s.relname::text, a.attname::text, bool_or({IS_PLAIN}),
+    COALESCE(max(pg_get_expr(d.adbin, d.adrelid)), ''), s.oid::bigint, s.relfilenode::bigint, seqincrement,
+    seqcache, seqmax
+{COLUMN_SEQUENCES} GROUP BY 1, 2, 3, 6, 7, 8, 9, 10 ORDER BY 6
+"""
+
+
+class SequenceColumn(NamedTuple):
+    """The column `name` with its `default`, or "". The other fields describe its sequence.
+
+    It `is_plain` if it stores the sequence's numbers as they are.
+    """
+
+    sequence: RelationKey
+    name: str
+    is_plain: bool
+    default: str
+    oid: int
+    filenode: int
+    increment: int
+    cache: int
+    maximum: int
+
+    @property
+    def margin(self) -> int:
+        """How far the position that nextval() logs is beyond the last number issued before that call."""
+        return (LOGGED_AHEAD + self.cache) * self.increment
+
+    @property
+    def is_formula(self) -> bool:
+        """Whether the default computes a value from one number, as 'INV-' || nextval(...) does."""
+        return not self.is_plain and len(NEXTVAL.findall(self.default)) == 1
+
+    def formula(self, number: str) -> str:
+        """Return SQL for the text of the default's value, if the sequence issues this number."""
+        return f"({NEXTVAL.sub(f'(({number})::bigint)', self.default)})::text"
+
+    def number(self, alias: str) -> str:
+        """Return SQL for the number in a row's value. In a text such as INV-42, that is the last one."""
+        value = f"{alias}.{quote_identifier(self.name)}"
+        if self.is_plain:
+            return value
+        return f"""substring({value}::text COLLATE "C" FROM '([0-9]+)[^0-9]*$')::numeric"""
+
+
+def sequence_columns(session: Session, table_oid: int) -> list[SequenceColumn]:
+    return sequence_columns_by_table(session, [table_oid])[table_oid]
+
+
+def sequence_columns_by_table(session: Session, oids: Sequence[int]) -> dict[int, list[SequenceColumn]]:
+    found = fetch_each(session, COLUMNS, [[[oid]] for oid in oids])
+    columns = {}
+    for oid, rows in zip(oids, found, strict=True):
+        columns[oid] = [SequenceColumn((schema, name), *rest) for schema, name, *rest in rows]
+    return columns
+
+
+def numbered_key(session: Session, live: Description) -> SequenceColumn | None:
+    """Return the column of a table's key that an ascending sequence fills, if any."""
+    for column in sequence_columns(session, live.table.oid):
+        if column.name in live.key and column.increment > 0:
+            return column
+    return None
+
+
+def identifies_rows(session: Session, live: Description, name: str) -> bool:
+    """Return whether a sequence's column is an ID, even in a key such as (tenant, id) or (id, created_at).
+
+    The number in a key such as (year, number) is not, because it is meant to start again.
+    """
+    if name not in live.key or len(live.key) == 1:
+        return name in live.key
+    others = [quote_identifier(other) for other in live.key if other != name]
+    is_period = " OR ".join(f"""bool_and({other}::text COLLATE "C" ~ '{PERIOD}')""" for other in others)
+    has_period = _holds_for_first_rows(session, live, is_period)
+    if live.table.kind == "p":  # Its key must include the partitioning column, even beside an ID.
+        return not has_period or seems_unique(session, live, name)
+    return not has_period and seems_unique(session, live, name)
+
+
+def seems_unique(session: Session, live: Description, name: str) -> bool:
+    return _holds_for_first_rows(session, live, f"count(DISTINCT {quote_identifier(name)}) = count(*)")
+
+
+def _holds_for_first_rows(session: Session, live: Description, aggregate: str) -> bool:
+    query = f"SELECT {aggregate} FROM (SELECT * FROM {live.source} LIMIT {MAX_ROWS_READ}) AS sample"
+    with suspended(session, restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
+        return session.execute(query).fetchone() == (True,)

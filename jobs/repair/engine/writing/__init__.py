@@ -1,0 +1,1 @@
+"""Locking the tables and carrying out a finished plan."""

@@ -1,0 +1,253 @@
+"""Carrying out the plans in one statement, and keeping the affected rows for Undo."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from itertools import product
+from typing import NamedTuple
+
+from psycopg import sql
+
+from jobs.repair.engine.model.changes import SIDES, ChangedColumn, Part, Side, TableChanges
+from jobs.repair.engine.model.report import RepairReport, TableReport
+from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.tables.catalog import Reference, column_list, qualified
+from jobs.repair.engine.tables.column_mapping import rename_columns
+from jobs.restore.tables import foreign_keys, kept_access, queries
+from jobs.restore.tables.batches import run_together
+from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
+from jobs.restore.target_server.sessions import Session
+from jobs.runtime.interface import JobFailed
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+SAME_ROW = "(t.tableoid, t.ctid) = (p.pgbr_leaf, p.pgbr_tid)"
+
+
+class _Step(NamedTuple):
+    """A WITH query of the statement that writes the rows, and the number of rows that it must return."""
+
+    name: str
+    statement: str
+    rows: int
+
+
+def undo_key(journal: Journal, index: int, side: Side, *, skipped: bool = False) -> tuple[str, str]:
+    """Return the table that holds one side of the changes that the journal's generation made.
+
+    The `skipped` ones were made earlier, and the last Undo or Redo in the other direction left them in place.
+    """
+    name = f"{journal.name}_{journal.generation}_{index + 1}_{side}"
+    if skipped:
+        name += "_skipped"
+    return journal.schema, name
+
+
+def quoted(key: tuple[str, str]) -> str:
+    return ".".join(map(quote_identifier, key))
+
+
+def write_rows(
+    session: Session,
+    tables: Sequence[Staged],
+    references: Sequence[Reference],
+    report: RepairReport,
+    journal: Journal,
+    *,
+    is_locked: bool,
+) -> list[TableChanges]:
+    """Make the planned changes that have no conflict, and describe the undo tables that record them.
+
+    Foreign keys are checked, and their actions run, only after the whole statement. The order of the tables
+    therefore does not matter, and cycles work. Triggers and rules can be suspended only under the lock.
+    """
+    # Rows that are written while a table is unlogged are not replicated, even by a publication of all tables.
+    # Saving the journal then makes the undo tables survive a crash.
+    published = queries.may_be_decoded(session)
+    writers: list[_Writer] = []
+    for index, (staged, counts) in enumerate(zip(tables, report.tables, strict=True)):
+        writers.append(_Writer(staged, counts, journal, index))
+    preparations: list[str] = []
+    for writer in writers:
+        preparations += writer.preparations(published)
+    with _fetching_by_position(session, tables):
+        run_together(session, preparations)
+    family = queries.with_partitions(session, [staged.live.table for staged in tables])
+    watched = _watched_oids(session, family, references)
+    steps: list[_Step] = []
+    for writer in writers:
+        steps += writer.steps()
+    if steps:
+        before = _changed_rows(session, watched)
+        with (
+            suspended(session, family if is_locked else [], TRIGGERS, RULES),
+            _fetching_by_position(session, tables),
+        ):
+            counts_match = _run_steps(session, steps)
+        # The statistics also count what a foreign key's action has changed.
+        planned = sum(table.updated + table.deleted for table in report.tables)
+        if not counts_match or _changed_rows(session, watched) - before > planned:
+            raise JobFailed("The server would have changed other rows than the repair had planned.")
+    kept = {writer.staged.live.table: writer.undo_keys + writer.skipped_keys for writer in writers}
+    kept_access.share_rows(session, kept)
+    return [writer.description() for writer in writers]
+
+
+@contextmanager
+def _fetching_by_position(session: Session, tables: Sequence[Staged]) -> Iterator[None]:
+    """Make the server fetch just the planned rows, in the order of their pages.
+
+    A hash join would read the whole table, and then return to each page once for every batch that it spills.
+    """
+    if any(staged.live.table.kind == "p" and (staged.changed or staged.has_deletes) for staged in tables):
+        yield  # Each position would be tried in every partition.
+        return
+    session.execute("SET LOCAL enable_seqscan = off")
+    yield
+    session.execute("RESET enable_seqscan")
+
+
+def _watched_oids(
+    session: Session, family: list[queries.Table], references: Sequence[Reference]
+) -> list[int]:
+    """Return the OIDs of the repaired tables and of those that a foreign key's action could change."""
+    children = queries.tables_by_oid(session, [key.child.root for key in references])
+    return [table.oid for table in queries.with_partitions(session, family + children)]
+
+
+def _run_steps(session: Session, steps: Sequence[_Step]) -> bool:
+    """Run all steps as one statement, and return whether each affected the planned number of rows."""
+    definitions = ", ".join(f"{step.name} AS ({step.statement})" for step in steps)
+    counts = ", ".join(f"(SELECT count(*) FROM {step.name})" for step in steps)
+    ((done,),) = session.execute(f"WITH {definitions} SELECT ARRAY[{counts}]")
+    planned = [step.rows for step in steps]
+    return bool(done == planned)
+
+
+def load_undo_rows(
+    session: Session,
+    journal: Journal,
+    tables: Sequence[TableChanges],
+    index: int,
+    side: Part,
+    destination: str,
+) -> None:
+    """Load one side of the changes that an Undo or Redo takes back. This is a `staged.Loader`."""
+    if side not in SIDES:
+        return
+    typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in tables[index].columns)
+    made = {each: quoted(undo_key(journal, index, each)) for each in SIDES}
+    session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {made[side]}")
+    if queries.find_tables(session, [skipped := undo_key(journal, index, side, skipped=True)]):
+        last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in made.values())
+        rows = f"SELECT pgbr_n + greatest(0, {last}){typed} FROM {quoted(skipped)}"
+        session.execute(f"INSERT INTO {destination} {rows}")
+
+
+def rename_skipped_columns(session: Session, journal: Journal, staged: Staged) -> None:
+    """Give the live column names to the skipped rows that wait for the journal's generation."""
+    if not staged.fit.renamed:
+        return
+    keys = [undo_key(journal, staged.index, side, skipped=True) for side in SIDES]
+    for table in queries.find_tables(session, keys):
+        rename_columns(session, quoted(table.key), staged.fit.renamed)
+
+
+def drop_undo_rows(session: Session, journal: Journal, count: int) -> None:
+    """Drop the tables of the journal's generation."""
+    statements = []
+    for index, side, skipped in product(range(count), SIDES, (False, True)):
+        statements.append(f"DROP TABLE IF EXISTS {quoted(undo_key(journal, index, side, skipped=skipped))}")
+    run_together(session, statements)
+
+
+def _changed_rows(session: Session, oids: list[int]) -> int:
+    return sum(count for (count,) in session.execute(foreign_keys.CHANGED_ROWS, [oids]))
+
+
+class _Writer:
+    def __init__(self, staged: Staged, counts: TableReport, journal: Journal, index: int) -> None:
+        self.staged, self.counts = staged, counts
+        self.undo_keys = [undo_key(journal, index, side) for side in SIDES]
+        self.before, self.after = map(quoted, self.undo_keys)
+        self.skipped_keys: list[tuple[str, str]] = []
+        wanted = {*staged.live.key, *staged.changed, *(column.name for column in staged.changes.dropped)}
+        has_generated_key = any(one.generated and one.name in wanted for one in staged.columns)
+        self.whole_rows = bool(counts.inserted or counts.deleted or not staged.live.key or has_generated_key)
+        if journal.generation > 1:  # The columns stay the same, so that skipped rows fit a later generation.
+            wanted, self.whole_rows = set(staged.names), staged.changes.whole_rows
+            if counts.conflicts:
+                later = replace(journal, generation=journal.generation + 1)
+                self.skipped_keys = [undo_key(later, index, side, skipped=True) for side in SIDES]
+        self.kept = [column for column in staged.stored if self.whole_rows or column.name in wanted]
+
+    def preparations(self, published: bool) -> Iterator[str]:
+        """Yield the statements that create the undo tables, and save the rows that are known already."""
+        create = f"CREATE {'UNLOGGED' if published else ''} TABLE"
+        yield f"""{create} {self.before} AS SELECT p.pgbr_n, {self._saved("t")}
+            FROM {self._by_position("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
+        yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {self._planned('update')}"
+        if self.skipped_keys:
+            staged, (old, new) = self.staged, map(quoted, self.skipped_keys)
+            rows = f"""SELECT p.pgbr_n, {self._saved("p")} FROM"""
+            skipped = f"pgbr_n IN (SELECT pgbr_n FROM {staged.plan} WHERE pgbr_conflict IS NOT NULL)"
+            yield f"""{create} {old} AS {rows} {staged.old} p WHERE {skipped}
+                UNION ALL {rows} {staged.plan} p WHERE pgbr_conflict IS NOT NULL AND pgbr_action = 'insert'"""
+            yield f"{create} {new} AS {rows} {staged.new} p WHERE {skipped}"
+
+    def steps(self) -> Iterator[_Step]:
+        """Yield the steps that change this table. Each waits for the one before it."""
+        staged, counts, ready = self.staged, self.counts, "true"
+        live, prefix = staged.live, f"step_{staged.index}"
+        if counts.deleted:
+            statement = f"DELETE FROM {live.source} t USING {self._by_position('delete')} WHERE {SAME_ROW}"
+            yield _Step(f"{prefix}_d", f"{statement} RETURNING 1", counts.deleted)
+            ready += f" AND (SELECT count(*) FROM {prefix}_d) > 0"
+        if counts.updated:
+            names = [
+                one.name for one in staged.stored if one.name in staged.changed and not one.always_identity
+            ]
+            values = f"({column_list(names)}) = ROW({', '.join(qualified('p', names))})"
+            statement = f"UPDATE {live.source} t SET {values} FROM {self._by_position('update', names=names)}"
+            statement += f" WHERE {SAME_ROW} AND {ready}"
+            yield _Step(f"{prefix}_u", f"{statement} RETURNING 1", counts.updated)
+            ready += f" AND (SELECT count(*) FROM {prefix}_u) > 0"
+        if counts.inserted:
+            columns = column_list(staged.names)
+            statement = f"""INSERT INTO {live.quoted} AS t ({columns}) OVERRIDING SYSTEM VALUE
+                SELECT {columns} FROM {self._planned("insert")} WHERE {ready} RETURNING {self._saved("t")}"""
+            yield _Step(f"{prefix}_i", statement, counts.inserted)
+            # Only the server knows the defaults that the rows got. Their new numbers pair with no old row.
+            number = f"(SELECT max(pgbr_n) FROM {staged.plan}) + row_number() OVER ()"
+            statement = f"INSERT INTO {self.after} SELECT {number}, * FROM {prefix}_i"
+            yield _Step(f"{prefix}_s", f"{statement} RETURNING 1", counts.inserted)
+
+    def description(self) -> TableChanges:
+        table = self.staged.live.table
+        # A column that Undo drops gets another number from Redo.
+        recreated = {column.name for column in self.staged.changes.dropped}
+        columns = [
+            ChangedColumn(one.name, one.type, 0 if one.name in recreated else one.number) for one in self.kept
+        ]
+        return TableChanges(table.key, columns, self.whole_rows, table.oid, dropped=self.staged.missing)
+
+    def _planned(self, *actions: str) -> str:
+        listed = ", ".join(map(sql.quote, actions))
+        return (
+            f"(SELECT * FROM {self.staged.plan} WHERE pgbr_conflict IS NULL AND pgbr_action IN ({listed})) p"
+        )
+
+    def _by_position(self, *actions: str, names: Sequence[str] = ()) -> str:
+        """Return the planned rows p in the order of their live pages, with only the columns `names`."""
+        columns = column_list(["pgbr_n", "pgbr_leaf", "pgbr_tid", *names])
+        return f"(SELECT {columns} FROM {self._planned(*actions)} ORDER BY pgbr_tid) p"
+
+    def _saved(self, alias: str) -> str:
+        """Return the columns of an undo table. Other types become text, so that they can still be dropped."""
+        return ", ".join(
+            f"{alias}.{quote_identifier(one.name)}{'' if one.built_in else '::text'}" for one in self.kept
+        )

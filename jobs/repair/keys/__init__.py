@@ -1,0 +1,1 @@
+"""The evidence that a key may name another row by now, and the rules that judge it."""

@@ -1,0 +1,134 @@
+"""A request for a repair, and its record in the job's history row.
+
+The keys of the `repair` column are public, because a job's JSON includes it. It contains no row values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+from jobs.errors import ServiceError
+from jobs.models import Database, RestoreJob
+from jobs.models.history import PREVIEW
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.orders.source import OldState, Source, recorded_source
+from jobs.repair.selections.selection import Filter, RepairSelection
+from pgbr.postgres.restore.options import RESTORE_FIELDS
+from pgbr.util.text import format_names, iso_time, join_names, uuid_or_none
+
+REPAIR_FIELDS = tuple(each for each in RESTORE_FIELDS if each.name in ("role", "lock_timeout", "keep_days"))
+
+
+@dataclass(frozen=True)
+class RepairOrder:
+    """A request to repair rows in the database `target_name`, which is the one in the URL of `database`.
+
+    `mode` is "repair" or "preview". `flags` are among `REPAIR_FIELDS`. `preview_id` is the job whose stored
+    rows are used, and `previewed` is its result if that has the same selection. `added_selections` were
+    given with a preview, and each narrows it further. `jobs.repair.checks.rules` says which combinations are
+    valid.
+    """
+
+    database: Database
+    mode: str
+    target_name: str
+    source: Source
+    selection: RepairSelection = field(default_factory=lambda: RepairSelection(()))
+    policy: Policy = field(default_factory=Policy)
+    flags: Mapping[str, Any] = field(default_factory=dict)
+    keys: Sequence[str] = field(default=(), repr=False)
+    preview_id: UUID | None = None
+    previewed: RepairReport | None = None
+    added_selections: tuple[RepairSelection, ...] = ()
+
+    @property
+    def pending_selections(self) -> list[RepairSelection]:
+        """The selections to apply to the changes. Transactions are always read and stored whole."""
+        if self.source.is_exact and not self.selection.is_empty:
+            return [self.selection, *self.added_selections]
+        return list(self.added_selections)
+
+    @property
+    def replays_unlocked(self) -> bool:
+        """Whether the job replays WAL before it locks the target, so that other jobs need not wait."""
+        return self.mode == PREVIEW and self.source.server is not None
+
+    @property
+    def effect(self) -> str:
+        """A description of the repair with its known counts, as sentences without the last full stop."""
+        sentences = [self.source.describe_repair(self.selection), self.source.caveat]
+        if self.added_selections:
+            sentences.append("Only the part of that which you have selected is changed.")
+        if self.policy.adjust_columns:
+            counters = format_names(self.policy.adjust_columns)
+            sentences.append(f"It takes the mistake's difference back from the current {counters}.")
+        if self.previewed is not None:
+            sentences.append(f"The preview found: {format_counts(self.previewed)}.")
+        if self.previewed is not None and self.previewed.conflicts:
+            then = "are skipped" if self.policy.skip_conflicts else "stop the repair if they remain"
+            sentences.append(f"It also found {self.previewed.conflict_text}. Conflicts {then}.")
+        return " ".join(filter(None, sentences)).removesuffix(".")
+
+    def history_row(self) -> RestoreJob:
+        """Return an unsaved history row, without its id and owner."""
+        source = self.source
+        repair: dict[str, Any] = {
+            "preview": self.mode == PREVIEW,
+            **source.as_dict(),
+            "period": list(map(iso_time, source.span(self.database))),
+            **self.selection.as_dict(),
+            "added_selections": [selection.as_dict() for selection in self.added_selections],
+            **self.policy.as_dict(),
+            "preview_id": str(self.preview_id) if self.preview_id else None,
+            "replay_notice": None,
+            "result": None,
+            "stopped_by_conflicts": False,
+            "undo": None,
+        }
+        return RestoreJob(
+            database=self.database,
+            database_name=self.database.name,
+            target_name=self.target_name,
+            mode=self.mode,
+            flags=dict(self.flags),
+            source_name=source.name,
+            backup=source.start.backup if isinstance(source, OldState) else None,
+            recovery=source.recovery_record(),
+            repair=repair,
+        )
+
+
+def recorded_order(row: RestoreJob, conditions: Filter | None = None) -> RepairOrder:
+    """Return the order of a job, given its filter. Raise `ServiceError` if its source or target is gone."""
+    if row.repair is None:
+        raise ServiceError(f"Job {row.id} is not a repair or its preview.")
+    if row.database is None:
+        raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
+    conditions = conditions or Filter()
+    records = row.repair.get("added_selections", ())
+    added = map(RepairSelection.from_dict, records, conditions.added or [Filter()] * len(records))
+    return RepairOrder(
+        row.database,
+        row.mode,
+        row.target_name,
+        recorded_source(row),
+        RepairSelection.from_dict(row.repair, conditions),
+        Policy.from_dict(row.repair),
+        row.flags,
+        preview_id=uuid_or_none(row.repair["preview_id"]),
+        added_selections=tuple(added),
+    )
+
+
+def recorded_report(repair: Mapping[str, Any] | None, key: str = "result") -> RepairReport | None:
+    """Return the counts in a job's `repair` column, or with the key "undo" those of its last Undo or Redo."""
+    return RepairReport.from_dict(repair[key]) if repair and repair.get(key) else None
+
+
+def format_counts(report: RepairReport) -> str:
+    """Return a phrase such as "public.orders: 11 rows inserted"."""
+    return join_names([str(table) for table in report.shown_tables]) or "no changes"

@@ -1,0 +1,1 @@
+"""The rows and samples that a preview stores, and the selections that narrow them later."""

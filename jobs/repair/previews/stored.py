@@ -1,0 +1,266 @@
+"""The row values that a repair, its preview or a row history keeps in the metadata database.
+
+A job's parts expire together: the values of its filter, its samples, its groups' common values, its notes,
+its skipped rows, and the directory of its changes. Each is split into compressed and encrypted chunks.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, replace
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.db.models import QuerySet
+from django.db.models.functions import Now
+
+from jobs.access.secrets import decrypt, encrypt
+from jobs.errors import Conflict
+from jobs.models import RepairChunk, RestoreJob
+from jobs.models.history import BaseSafety
+from jobs.pitr.base_backup.suspect_jobs import assess
+from jobs.queue.finish import lock_claim
+from jobs.queue.job import Job
+from jobs.repair.engine.explaining.skipped import as_csv
+from jobs.repair.engine.model.changes import Changes
+from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
+from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.repeats import same_repairs
+from jobs.repair.orders.order import RepairOrder
+from jobs.repair.orders.source import Period, Transactions
+from jobs.repair.selections.selection import Filter, RepairSelection, parse_where
+from jobs.runtime.control import JobControl
+
+LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within a day.
+CHUNK_BYTES = 256 << 10
+MAX_STORED_BYTES = 256 << 20  # of one job's encrypted changes
+FILTER, SAMPLES, COMMON_VALUES = "filter", "samples", "common values"
+NOTES, SKIPPED = "notes", "skipped"
+FILES = "files"  # The number of chunks of each file of the changes. It is written last.
+FILE_PREFIX = "file "
+
+
+def put_filter(job_id: UUID, order: RepairOrder) -> None:
+    """Store the order's conditions as they were typed.
+
+    An older worker must fail a job whose options it would ignore. One of 1.1.0 can read neither of the two
+    forms, and one of 1.2.0 cannot read the form with the key "selections".
+    """
+    source, texts = order.source, _typed_conditions(order.selection)
+    since_1_2 = replace(order.policy, skip_conflicts=False, keep_tables=(), keep_columns=())
+    since_1_3 = replace(since_1_2, adjust_columns=(), groups=())
+    is_newer_source = (
+        isinstance(source, Period)
+        or any(state.point for state in source.states)
+        or (isinstance(source, Transactions) and len(source.ids) > 1)
+    )
+    if order.pending_selections or since_1_3 != Policy():
+        added = map(_typed_conditions, order.added_selections)
+        _put(job_id, FILTER, 0, _seal_json({"selections": [texts, *added]}))
+    elif is_newer_source or since_1_2 != Policy() or any(texts.values()):
+        _put(job_id, FILTER, 0, _seal_json(texts))
+
+
+def load_filter(row: RestoreJob) -> Filter:
+    """Return the job's conditions. Raise `Conflict` if they have expired."""
+    texts, repair = load_document(row.id, FILTER), row.repair or {}
+    selections = [repair, *repair.get("added_selections", ())]
+    if texts is None and any(one.get("where_columns") or one.get("where_new_columns") for one in selections):
+        raise Conflict(f"The `--where` values of job {row.id} were deleted after a day. Start a new repair.")
+    if texts is None:
+        return Filter()
+    if isinstance(texts, list):  # 1.1.0 stored pairs of a column and its value.
+        return Filter(tuple(parse_where(f"{column}={value}") for column, value in texts))
+    first, *added = map(_parse_conditions, texts.get("selections", [texts]))
+    return replace(first, added=tuple(added))
+
+
+def _typed_conditions(selection: RepairSelection) -> dict[str, list[str]]:
+    return {
+        "where": [condition.text for condition in selection.where],
+        "where_new": [condition.text for condition in selection.where_new],
+    }
+
+
+def _parse_conditions(texts: dict[str, list[str]]) -> Filter:
+    return Filter(tuple(map(parse_where, texts["where"])), tuple(map(parse_where, texts["where_new"])))
+
+
+def put_values(job_id: UUID, report: RepairReport) -> None:
+    """Store the row values in a job's report."""
+    put_samples(job_id, report.samples, report.common_values)
+    if report.notes:
+        _put(job_id, NOTES, 0, _seal_json(report.notes))
+    if report.skipped_kept:
+        _put(job_id, SKIPPED, 0, _seal(as_csv(report.skipped)))
+
+
+def put_samples(job_id: UUID, samples: list[Sample], common_values: Sequence[CommonValue] = ()) -> None:
+    _put(job_id, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]))
+    if common_values:
+        _put(job_id, COMMON_VALUES, 0, _seal_json([asdict(value) for value in common_values]))
+
+
+def load_notes(row: RestoreJob) -> list[str]:
+    return load_document(row.id, NOTES) or []
+
+
+def load_skipped(row: RestoreJob) -> bytes | None:
+    """Return the job's rows with conflicts as CSV. They are as confidential as its samples."""
+    return _load(row.id, SKIPPED)
+
+
+def load_common_values(row: RestoreJob) -> list[CommonValue]:
+    """Return the most common values of the job's groups. They are as confidential as its samples."""
+    return [CommonValue(**value) for value in load_document(row.id, COMMON_VALUES) or ()]
+
+
+def load_samples(row: RestoreJob) -> list[Sample] | None:
+    """Return the job's samples, or None. Show them only through `checks.permissions.view_rows`."""
+    samples = load_document(row.id, SAMPLES)
+    return None if samples is None else [Sample(**sample) for sample in samples]
+
+
+def available_until(row: RestoreJob, part: str = SAMPLES) -> datetime | None:
+    """Return until when a part of the job can be viewed, or None if it lacks that part."""
+    return _unexpired().filter(job=row, part=part).values_list("expires_at", flat=True).first()
+
+
+def put_document(job_id: UUID, part: str, value: object) -> None:
+    """Store JSON of any size as a new part. Call this in a transaction, so that nobody reads half of it."""
+    data = json.dumps(value).encode()
+    for number, start in enumerate(range(0, len(data), CHUNK_BYTES)):
+        _put(job_id, part, number, _seal(data[start : start + CHUNK_BYTES]))
+
+
+def load_document(job_id: UUID, part: str) -> Any:
+    """Return a part's JSON, or None if it is missing or has expired."""
+    chunks = _unexpired().filter(job_id=job_id, part=part).order_by("number")
+    data = b"".join(map(_unseal, chunks))
+    return json.loads(data) if data else None
+
+
+def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
+    """Store the changes. Return False, and store nothing, if they exceed `MAX_STORED_BYTES`."""
+    as_worker(job, control, _discard_changes, job.id)
+    files: dict[str, int] = {}
+    total = 0
+    for path in sorted(filter(Path.is_file, changes.folder.iterdir())):
+        files[path.name] = 0
+        with path.open("rb") as file:
+            while data := file.read(CHUNK_BYTES):
+                control.check()
+                sealed = _seal(data)
+                if (total := total + len(sealed)) > MAX_STORED_BYTES:
+                    as_worker(job, control, _discard_changes, job.id)
+                    return False
+                as_worker(job, control, _put, job.id, FILE_PREFIX + path.name, files[path.name], sealed)
+                files[path.name] += 1
+    as_worker(job, control, _put, job.id, FILES, 0, _seal_json(files))
+    return True
+
+
+def find_changes(row: RestoreJob) -> RestoreJob | None:
+    """Return a job that has stored the changes that `row` needs: itself or a preview of the same repair.
+
+    Changes from an unsafe incremental are ignored.
+    """
+    stored = _unexpired().filter(part=FILES).order_by("-expires_at").values_list("job_id", flat=True)
+    for job_id in (*stored.filter(job_id=row.id), *stored.filter(job__in=same_repairs(row))):
+        holder = RestoreJob.objects.filter(id=job_id).first()
+        if holder and _is_reliable(holder) and (_forces_replay(holder) or not _forces_replay(row)):
+            return holder
+    return None
+
+
+def _forces_replay(row: RestoreJob) -> bool:
+    return bool(row.repair and row.repair.get("replay"))
+
+
+def require_reliable_preview(preview_id: UUID | None) -> None:
+    """Raise `Conflict` if the right changes may differ from those that the user has seen in a preview."""
+    if preview_id is None:
+        return
+    preview = RestoreJob.objects.filter(id=preview_id).first()
+    if preview and not _is_reliable(preview):
+        raise Conflict(
+            f"The rows of job {preview_id} may come from an unsafe incremental base backup, so they are not "
+            "applied. Start a new preview."
+        )
+
+
+def _is_reliable(row: RestoreJob) -> bool:
+    # Only the changes of a job that has recorded its base backup include the override's warning.
+    if settings.ALLOW_UNSAFE_INCREMENTALS and row.recovery and row.recovery["base_backup_id"]:
+        return True
+    return assess(row) == BaseSafety.SAFE
+
+
+def load_changes(job_id: UUID, folder: Path, control: JobControl) -> Changes | None:
+    """Write a job's changes to the new directory `folder`. Return None if any have been deleted meanwhile."""
+    files = control.retry_on_outage(partial(load_document, job_id, FILES))
+    if files is None:
+        return None
+    folder.mkdir()
+    for name, count in files.items():
+        with (folder / name).open("wb") as file:
+            for number in range(count):
+                control.check()
+                data = control.retry_on_outage(partial(_load, job_id, FILE_PREFIX + name, number))
+                if data is None:
+                    return None
+                file.write(data)
+    return Changes.load(folder)
+
+
+def purge_expired() -> int:
+    """Delete the expired chunks and return their number. This is an upkeep task."""
+    return RepairChunk.objects.filter(expires_at__lte=Now()).delete()[0]
+
+
+def as_worker(job: Job, control: JobControl, write: Callable[..., None], *arguments: object) -> None:
+    """Call `write` if this worker still holds the job, waiting out an outage of the metadata database."""
+
+    def fenced() -> None:
+        with lock_claim(job):
+            write(*arguments)
+
+    control.retry_on_outage(fenced)
+
+
+def _unexpired() -> QuerySet[RepairChunk]:
+    return RepairChunk.objects.filter(expires_at__gt=Now())
+
+
+def _seal(data: bytes) -> str:
+    return encrypt(b64encode(zlib.compress(data, 1)).decode())
+
+
+def _seal_json(value: object) -> str:
+    return _seal(json.dumps(value).encode())
+
+
+def _put(job_id: UUID, part: str, number: int, sealed: str) -> None:
+    expiry = _unexpired().filter(job_id=job_id).values_list("expires_at", flat=True).first()
+    values = {"sealed_data": sealed, "expires_at": expiry or Now() + LIFETIME}
+    RepairChunk.objects.update_or_create(values, job_id=job_id, part=part, number=number)
+
+
+def _discard_changes(job_id: UUID) -> None:
+    RepairChunk.objects.filter(job_id=job_id).exclude(part=FILTER).delete()
+
+
+def _load(job_id: UUID, part: str, number: int = 0) -> bytes | None:
+    chunk = _unexpired().filter(job_id=job_id, part=part, number=number).first()
+    return _unseal(chunk) if chunk else None
+
+
+def _unseal(chunk: RepairChunk) -> bytes:
+    return zlib.decompress(b64decode(decrypt(chunk.sealed_data, f"The data of job {chunk.job_id}")))

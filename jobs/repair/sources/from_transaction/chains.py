@@ -1,0 +1,85 @@
+"""Following each row through the steps of all transactions that committed among the selected ones.
+
+A chain is the steps of one row. The table "chains" has those with a selected transaction's step, each with
+its first and last. A position is reused once its version is gone, so a step continues the one that created
+a version at its position most recently. The table "members" has the first step of each step's chain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from pathlib import Path
+
+from psycopg import sql
+
+from jobs.repair.engine.model.changes import Side
+from jobs.repair.sources.from_transaction import positions
+from pgbr.postgres.client.connection.session import Session, decode_name
+
+# Aborted transactions are not listed, nor those that committed before the first or after the last.
+KEEP_COMMITTED = """
+CREATE UNLOGGED TABLE commits (xid bigint, is_selected bool, commit_lsn bigint);
+COPY commits FROM {path};
+ANALYZE commits;
+DELETE FROM steps WHERE NOT EXISTS (SELECT FROM commits WHERE commits.xid = steps.xid);
+ANALYZE steps
+"""
+# The WAL does not say where a row moved. Another transaction may have moved it to a partition whose steps are
+# not loaded or not logged, so its next insert can be a different row. Such a move therefore ends the chain.
+END_UNSELECTED_MOVES = """
+UPDATE steps SET moves = false FROM commits WHERE moves AND commits.xid = steps.xid AND NOT is_selected
+"""
+# LIMIT forces an index lookup. A join would read all of "links" for each version in a long chain.
+FOLLOW = """
+CREATE UNLOGGED TABLE links AS SELECT previous, lsn FROM (
+    SELECT lsn, creates, lag(lsn) OVER w AS previous, lag(creates) OVER w AS follows_creation
+    FROM (
+        SELECT lsn, file, old AS tid, false AS creates FROM steps WHERE old IS NOT NULL
+        UNION ALL SELECT lsn, coalesce(new_file, file), new, true FROM steps WHERE new IS NOT NULL
+    ) AS events WINDOW w AS (PARTITION BY file, tid ORDER BY lsn)
+) AS ordered WHERE follows_creation AND NOT creates;
+CREATE UNIQUE INDEX ON links (previous);
+ANALYZE links;
+CREATE UNLOGGED TABLE members AS WITH RECURSIVE members (head, lsn) AS (
+    SELECT lsn, lsn FROM steps WHERE NOT EXISTS (SELECT FROM links WHERE links.lsn = steps.lsn)
+    UNION ALL
+    SELECT head, next.lsn FROM members,
+        LATERAL (SELECT lsn FROM links WHERE previous = members.lsn LIMIT 1) next
+) TABLE members;
+ANALYZE members;
+CREATE UNLOGGED TABLE chains AS SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_mixed
+FROM members JOIN steps USING (lsn) JOIN commits USING (xid) GROUP BY head HAVING bool_or(is_selected);
+ANALYZE chains
+"""
+POSITIONS = {
+    "old": """
+        CREATE UNLOGGED TABLE positions AS SELECT head AS lsn, file, old AS tid
+        FROM chains JOIN steps ON lsn = head WHERE old IS NOT NULL
+    """,
+    "new": """
+        CREATE UNLOGGED TABLE positions AS SELECT head AS lsn, coalesce(new_file, file) AS file, new AS tid
+        FROM chains JOIN steps ON lsn = tail WHERE new IS NOT NULL
+    """,
+}
+MIXED = "SELECT file, (head - '0/0')::bigint FROM chains JOIN steps ON lsn = head WHERE is_mixed"
+
+
+def follow(session: Session, folder: Path, files: Collection[str]) -> None:
+    """Create "chains" from the files "steps" and "commits" in the server's `folder`."""
+    positions.load_steps(session, folder / "steps", files)
+    session.execute(sql.SQL(KEEP_COMMITTED).format(path=str(folder / "commits")))
+    session.execute(END_UNSELECTED_MOVES)
+    session.execute(positions.JOIN_MOVES)
+    session.execute(FOLLOW)
+
+
+def find_positions(session: Session, folder: Path, files: Collection[str], side: Side) -> dict[str, int]:
+    """Create "positions" as `positions.find_positions` does."""
+    follow(session, folder, files)
+    session.execute(POSITIONS[side])
+    return positions.count_positions(session, files)
+
+
+def mixed_rows(session: Session) -> list[tuple[str, int]]:
+    """Return the file and number of each row that another transaction has changed too."""
+    return [(decode_name(file), number) for file, number in session.execute(MIXED)]

@@ -1,0 +1,75 @@
+"""Copying a table's rows out of a recovered server, whose session sends all text as bytes."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+from jobs.repair.engine.model.changes import ChangedColumn, TableChanges
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
+
+# The planner would evaluate functions in the expressions of indexes and statistics, as a superuser. Indexes
+# may also be in another order than this worker's locales, or need a library.
+HIDE_EXPRESSIONS = """
+UPDATE pg_class SET relhasindex = false WHERE oid IN (SELECT relation FROM files) AND oid >= 16384
+    AND relkind = 'r';
+UPDATE pg_statistic_ext SET stxrelid = 0 WHERE stxrelid IN (SELECT relation FROM files)
+"""
+COLUMNS = f"""
+SELECT {name_bytes("attname")}, {name_bytes("format_type(atttypid, atttypmod)")}, attnum FROM pg_attribute
+WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum
+"""  # noqa: S608
+# The server completes these, because names may be in any encoding. OFFSET forces a lookup of each position.
+COPY_POSITIONS = """
+COPY (
+    SELECT p.lsn - '0/0'%s FROM positions p,
+        LATERAL (SELECT xmin, * FROM ONLY %s r WHERE r.ctid = p.tid OFFSET 0) t
+    WHERE p.file = %L AND (NOT %s OR t.xmin IN (TABLE xids))
+) TO %L (ENCODING %L)
+"""
+COPY_WHOLE = "COPY (SELECT 0%s FROM ONLY %s t) TO %5$L (ENCODING %6$L)"
+COPY_STATEMENT = """
+SELECT format(%(copy)s, string_agg(', t.' || quote_ident(attname), '' ORDER BY place),
+    %(relation)s::oid::regclass, %(file)s::text, %(checks_xmin)s::text, %(path)s::text, getdatabaseencoding())
+FROM unnest(%(numbers)s::int[]) WITH ORDINALITY AS wanted (attnum, place)
+JOIN pg_attribute USING (attnum) WHERE attrelid = %(root)s
+"""
+
+
+def stored_columns(session: Session, root: int) -> list[ChangedColumn]:
+    return [ChangedColumn(*map(decoded, row)) for row in session.execute(COLUMNS, [root])]
+
+
+def copy_rows(
+    session: Session,
+    template: str,
+    table: TableChanges,
+    relation: int | None,
+    spool: Path,
+    file: str = "",
+    *,
+    checks_xmin: bool = False,
+) -> int:
+    """Have the server write a relation's rows to `spool`, with the table's columns. Return their number."""
+    parameters = {
+        "copy": template,
+        "root": table.oid,
+        "numbers": [column.number for column in table.columns],
+        "relation": relation,
+        "file": file,
+        "checks_xmin": checks_xmin,
+        "path": str(spool),
+    }
+    ((statement,),) = session.execute(COPY_STATEMENT, parameters)
+    return session.execute(statement).rowcount
+
+
+def append(spool: Path, path: Path) -> None:
+    with spool.open("rb") as rows, path.open("ab") as output:
+        shutil.copyfileobj(rows, output)
+    spool.unlink()
+
+
+def decoded(value: Any) -> Any:
+    return decode_name(value) if isinstance(value, bytes) else value

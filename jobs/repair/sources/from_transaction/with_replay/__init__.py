@@ -1,0 +1,1 @@
+"""Taking the values of a revert from recoveries to both sides of its commits."""

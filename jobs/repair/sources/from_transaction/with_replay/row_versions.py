@@ -1,0 +1,308 @@
+"""Reading a transaction's rows from a server that was recovered to just before or just after its commit."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from psycopg import sql
+
+from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
+from jobs.pitr.recovery.temporary_server import TemporaryServer
+from jobs.repair.engine.model.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
+from jobs.repair.sources.from_transaction import chains, copying, own_changes, positions, versions
+from jobs.repair.sources.from_transaction.found_rows import (
+    KEY_SEQUENCES,
+    FoundRows,
+    tree_files,
+    unlogged_tables,
+    with_parents,
+)
+from jobs.repair.sources.from_transaction.logged_rows import LoggedRows
+from jobs.repair.sources.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
+from jobs.repair.sources.from_transaction.selected import Selected
+from jobs.repair.sources.from_transaction.with_replay import catalogs, whole_tables
+from jobs.repair.sources.from_transaction.with_replay.whole_tables import WholeTable
+from jobs.runtime import scratch
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session, name_bytes
+from pgbr.postgres.client.undo_names import is_not_undo
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.util.text import format_names, join_names, pluralize
+
+MAX_DEFINITIONS_SHOWN = 30
+# Text is neither converted nor checked, and arrives as bytes. The source's event triggers must not run.
+SETUP = f"""
+{TEXT_SETTINGS}; SET client_encoding = SQL_ASCII; SET work_mem = '64MB'; SET constraint_exclusion = off;
+SET session_replication_role = replica;
+UPDATE pg_event_trigger SET evtenabled = 'D' WHERE evtenabled IN ('A', 'R');
+CREATE SCHEMA {{schema}}; SET search_path = {{schema}};
+CREATE UNLOGGED TABLE xids AS SELECT unnest({{xids}}::xid[]) AS xid;
+CREATE UNLOGGED TABLE files AS
+SELECT file COLLATE "C", relation::oid, coalesce(pg_partition_root(relation), relation)::oid AS root
+FROM unnest({{files}}::text[]) AS file LEFT JOIN LATERAL (
+    SELECT relation FROM pg_tablespace t,
+        pg_filenode_relation(t.oid, split_part(file, '/', 2)::oid) AS relation
+    WHERE (t.spcname = 'pg_global') = starts_with(file, '0/') AND relation IS NOT NULL) AS found ON true;
+ANALYZE xids, files
+"""  # noqa: S608
+# OIDs below 16384 belong to PostgreSQL itself. TOAST values are read through the rows that point to them.
+RELATIONS = f"""
+SELECT {name_bytes("file")}, relation::bigint, root::bigint, {name_bytes("c.relkind")}, relation < 16384,
+    NOT ({is_not_undo("r.relname")}), {name_bytes("n.nspname")}, {name_bytes("r.relname")}
+FROM files LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_class r ON r.oid = root
+    LEFT JOIN pg_namespace n ON n.oid = r.relnamespace
+WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
+"""  # noqa: S608
+TABLE_OIDS = "SELECT oid::bigint FROM pg_class WHERE relkind IN ('r', 'p')"
+NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
+# A sequence that is unused since RESTART or setval(..., false) has no last value. The last column is a query
+# for the number before its next one.
+LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid),
+    COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint,
+    format('SELECT last_value - %%1$s FROM %%2$s WHERE %%1$s > 0 AND last_value > %%1$s',
+        q.seqincrement, s.oid::regclass)
+{KEY_SEQUENCES}
+"""  # noqa: S608
+
+
+class Relation(NamedTuple):
+    """A file that the transaction wrote to. `schema` and `name` are those of `root`."""
+
+    file: str
+    oid: int | None
+    root: int
+    kind: str
+    is_catalog: bool
+    is_undo: bool
+    schema: str
+    name: str
+
+
+class RowReader(FoundRows):
+    """Reads each side's rows from a server whose directory has the files of `selected`."""
+
+    def __init__(self, selected: Selected, logged_rows: LoggedRows | None = None) -> None:
+        """Only several transactions have `logged_rows`, and their steps are paired by `chains`."""
+        super().__init__(selected.folder / "changes")
+        self.files = selected.files
+        self.xids = selected.commits[0].xids
+        self.touches_files = selected.touches_files
+        self.is_several = selected.is_several
+        self.logged_rows = logged_rows
+        self.restarted: set[RelationKey] = set()  # the sequences that the transaction altered
+        self._digests: dict[Side, Counter[str]] = {"old": Counter(), "new": Counter()}
+        self._whole: dict[int, WholeTable] = {}
+        self._earlier_tables: set[int] | None = None
+        self._roots: dict[int | None, int] = {}
+        self._renumbered: set[int] = set()
+        self._views: set[str] = set()
+
+    def read(self, server: TemporaryServer, database: str, side: Side) -> None:
+        """Read one side, and leave the server as it was. After an error, the call can be repeated.
+
+        Raise `Irreversible`, `JobFailed`, `PgToolsError`, `psycopg.Error` or `OSError`.
+        """
+        for path in self.folder.glob(f"*.{side}"):
+            path.unlink()
+        with server.login.replace_database(database).connect(server.folder, APPLICATION_NAME) as session:
+            roll_back_prepared(session)
+            self.encoding = session.info.parameter_status("server_encoding") or ""
+            self.unlogged = unlogged_tables(session)
+            with (
+                session.transaction(force_rollback=True),
+                scratch.guard_free_space(self.folder, session.cancel),
+            ):
+                self._read(session, server, side)
+
+    def finish(self, control: JobControl) -> None:
+        """Complete the files once the sides are read."""
+        for oid, table in self._whole.items():
+            if whole_tables.keep_differences(self.path(oid, "old"), self.path(oid, "new"), control):
+                self.tables[oid] = table.changes
+
+    def to_changes(self, warnings: list[str]) -> Changes:
+        changes = super().to_changes(warnings)
+        changes.restarted.extend(sorted(self.restarted))
+        changes.emptied.extend(self._renumbered_tables())
+        return changes
+
+    def _renumbered_tables(self) -> Iterator[RelationKey]:
+        """Yield the tables whose sequence the transaction restarted or created again."""
+        for oid, table in self.tables.items():
+            # Widening an id alters its sequence and rewrites its table, but every row keeps its key.
+            is_rewritten = oid in self._whole and table.oid == oid
+            if oid in self._renumbered and not is_rewritten:
+                yield table.key
+
+    def warnings(self) -> Iterator[str]:
+        old, new = self._digests["old"], self._digests["new"]
+        if changed := {label for label in old.keys() | new.keys() if old[label] != new[label]}:
+            names = join_names(sorted(changed - {""}), MAX_DEFINITIONS_SHOWN) or "comments or other settings"
+            yield f"Only rows are reverted. These changed definitions stay as they are: {names}."
+        if self._views:
+            yield f"Refresh these materialized views, which show the mistake: {format_names(self._views)}."
+        yield from super().warnings()
+
+    def _read(self, session: Session, server: TemporaryServer, side: Side) -> None:
+        values = {"xids": [str(xid) for xid in self.xids], "files": list(self.files)}
+        session.execute(sql.SQL(SETUP).format(schema=sql.Identifier(server.role), **values))
+        relations = self._find_relations(session)
+        files = [each.file for each in relations]
+        if self.is_several:
+            counts = chains.find_positions(session, server.folder, files, side)
+        else:
+            counts = positions.find_positions(session, server.folder / "steps", files, side)
+        self._digests[side] = Counter()
+        for each in relations:
+            if each.is_catalog:
+                self._digests[side].update(
+                    catalogs.definition_digests(session, each.schema, each.name, each.file)
+                )
+        if side == "old":
+            self._find_whole_tables(session, relations)
+        self._read_sequences(session, {each.root for each in relations} | self._whole.keys())
+        spool, compared_whole = server.folder / "rows", set()
+        for oid, table in self._whole.items():
+            if side == "new":
+                table.find_new_form(session, self._earlier_tables or set())
+            table.copy(session, spool, self.path(oid, side))
+            compared_whole |= {oid, table.changes.oid}
+        session.execute(copying.HIDE_EXPRESSIONS)
+        tables = [
+            each for each in relations if self._has_reverted_rows(each) and each.root not in compared_whole
+        ]
+        if self.logged_rows and side == "new":
+            self._read_own_changes(session, self.logged_rows, tables, spool)
+        for relation in tables:
+            if relation.file in counts:
+                self._describe(session, relation)
+                self._copy_positions(session, relation, side, counts[relation.file], spool)
+        if self.is_several:
+            self._note_mixed(session, {each.file: each for each in tables})
+        if self.is_several and side == "new":
+            self.tree_files = tree_files(session, list(self.tables))
+
+    def _read_own_changes(
+        self, session: Session, logged_rows: LoggedRows, relations: list[Relation], spool: Path
+    ) -> None:
+        """Write the files that split the changes of a set by transaction."""
+        oids = {each.file: each.oid or 0 for each in relations}
+        versions.create_tables(session)
+        roots = own_changes.find_parts(session, oids, set().union(*self.mixed.values()))
+        own_changes.load_versions(session, logged_rows, oids, spool)
+        for root in roots:
+            for part in ("commits", *OWN_PARTS.values()):
+                self.path(root, part).unlink(missing_ok=True)  # It is left from a call that failed.
+            own_changes.copy_commits(session, root, spool)
+            copying.append(spool, self.path(root, "commits"))
+        for relation in relations:
+            if relation.root not in roots:
+                continue
+            self._describe(session, relation)
+            table = self.tables[relation.root]
+            oid = oids[relation.file]
+            own_changes.add_later_columns(session, table, oid, self.path(relation.root, "old"), spool)
+            for side, part in OWN_PARTS.items():
+                own_changes.copy_versions(session, table, oid, side, spool)
+                copying.append(spool, self.path(relation.root, part))
+
+    def _find_relations(self, session: Session) -> list[Relation]:
+        """Return the changed relations that exist on this side, or raise `Irreversible`."""
+        relations = []
+        for row in session.execute(RELATIONS).fetchall():
+            relation = Relation._make(map(copying.decoded, row))
+            if relation.oid is None and self.is_several:
+                raise Irreversible(REWRITTEN)
+            if relation.oid is None:  # The transaction created or removed the file.
+                continue
+            _require_reversible(relation)
+            if self._roots.setdefault(relation.oid, relation.root) != relation.root:
+                raise Irreversible(PARTITIONS)
+            if relation.kind == "m":
+                self._views.add(f"{relation.schema}.{relation.name}")
+            elif not (relation.is_catalog and relation.name in catalogs.IGNORED):
+                relations.append(relation)
+        return relations
+
+    def _has_reverted_rows(self, relation: Relation) -> bool:
+        """Return whether a relation is a user's table that the transaction did not create."""
+        existed = self._earlier_tables is None or relation.root in self._earlier_tables
+        return existed and not relation.is_catalog
+
+    def _find_whole_tables(self, session: Session, relations: list[Relation]) -> None:
+        self._earlier_tables = {oid for (oid,) in session.execute(TABLE_OIDS)}
+        catalog_files = {each.name: each.file for each in relations if each.is_catalog}
+        for one in whole_tables.find_altered(session, catalog_files, touches_files=self.touches_files):
+            if one.kind == "m":
+                self._views.add(str(one))
+            elif one.position is not None:  # It was restarted, and must pass the rows that come back.
+                self.last_values[one.schema, one.name] = one.position
+                self.restarted.add((one.schema, one.name))
+            elif one.kind in ("r", "p") and self.is_several:
+                raise Irreversible(REWRITTEN)
+            elif one.kind in ("r", "p"):
+                self._whole[one.oid] = WholeTable(session, one)
+
+    def _read_sequences(self, session: Session, tables: set[int]) -> None:
+        for *row, before_next in session.execute(LAST_VALUES, [with_parents(session, list(tables))]):
+            schema, name, value, table = map(copying.decoded, row)
+            if (schema, name) in self.restarted:
+                self._renumbered.add(table)
+            if value is None:
+                (value,) = session.execute(before_next).fetchone() or (None,)
+            if value is not None:
+                self.last_values.setdefault((schema, name), value)
+
+    def _describe(self, session: Session, relation: Relation) -> None:
+        columns = copying.stored_columns(session, relation.root)
+        key = relation.schema, relation.name
+        table = self.add_table(TableChanges(key, columns, oid=relation.root), relation.oid or relation.root)
+        if not set(table.columns) <= set(columns):
+            raise Irreversible(REWRITTEN)
+
+    def _copy_positions(
+        self, session: Session, relation: Relation, side: Side, expected: int, spool: Path
+    ) -> None:
+        """Append a relation's rows to its root's file. New rows must have one of the transaction's IDs."""
+        checks_xmin = side == "new" and not self.is_several
+        table = self.tables[relation.root]
+        found = copying.copy_rows(
+            session,
+            copying.COPY_POSITIONS,
+            table,
+            relation.oid,
+            spool,
+            relation.file,
+            checks_xmin=checks_xmin,
+        )
+        if found != expected and self.is_several and side == "old":
+            # Another transaction wrote those versions before the WAL that was read, and committed later.
+            with spool.open("rb") as rows:
+                present = {int(line.split(b"\t", 1)[0]) for line in rows}
+            numbers = {number for (number,) in session.execute(NUMBERS, [relation.file])}
+            self.mixed[relation.root] |= numbers - present
+        elif found != expected:
+            raise JobFailed(
+                f"The WAL has {pluralize(expected, f'{side} row')} of the transaction in "
+                f"{relation.schema}.{relation.name}, but the recovered server has {found:,}. The base backup "
+                "or the source's files may be corrupt."
+            )
+        copying.append(spool, self.path(relation.root, side))
+
+    def _note_mixed(self, session: Session, by_file: dict[str, Relation]) -> None:
+        for file, number in chains.mixed_rows(session):
+            if relation := by_file.get(file):
+                if relation.root not in self.tables:
+                    self._describe(session, relation)
+                self.mixed[relation.root].add(number)
+
+
+def _require_reversible(relation: Relation) -> None:
+    if relation.is_catalog and relation.name in catalogs.LARGE_OBJECTS:
+        raise Irreversible(LARGE_OBJECTS)
+    if relation.is_undo:
+        raise Irreversible("changed the rows that pgbr keeps for Undo")

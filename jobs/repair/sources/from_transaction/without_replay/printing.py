@@ -1,0 +1,102 @@
+"""Printing the rows of a live table on a server that does not have that table, or not in its present form.
+
+The server gets a composite type with the same layout, so that it can take the rows apart by itself.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from psycopg import sql
+
+from jobs.repair.decoding.catalog import ALIGNMENTS, Column
+from jobs.repair.decoding.decoder import Decoder
+from jobs.repair.engine.model.changes import Part, TableChanges
+from jobs.repair.sources.from_transaction.without_replay import NeedsReplay
+from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dumpfiles.inventory import qualified_name
+
+ALIGNMENT_CODES = {size: code for code, size in ALIGNMENTS.items()}
+# To step over a dropped or generated column, its length and alignment are enough.
+RESHAPE = """
+UPDATE pg_attribute SET attlen = %s, attalign = %s, attbyval = false
+WHERE attrelid = %s::regclass AND attnum = %s
+"""
+# A row's number of columns is in the 11 bits after its `composites.TYPE_HEADER`. OFFSET keeps the function
+# from running for each column.
+COPY_ROWS = """
+COPY (
+    SELECT w.number{values} FROM wanted w JOIN versions v USING (lsn, is_new), LATERAL (
+        SELECT as_row(content, NULL::{type}) AS value,
+            get_byte(content, 14) + 256 * (get_byte(content, 15) & 7) AS column_count OFFSET 0) r
+    WHERE v.relation = {relation} AND w.part = {part}
+) TO {path} (ENCODING {encoding})
+"""
+
+
+@dataclass(frozen=True)
+class RowType:
+    """The type for the live `relation`. `values` is SQL for its table's columns, in the table's order.
+
+    `unused` are the places of the other columns.
+    """
+
+    name: str
+    oid: int
+    relation: int
+    values: list[str]
+    unused: frozenset[int]
+
+    def copy(self, session: Session, part: Part, spool: Path) -> int:
+        """Have the server write the relation's rows of one part to `spool`, and return their number."""
+        statement = COPY_ROWS.format(
+            values="".join(f", {value}" for value in self.values),
+            type=self.name,
+            relation=self.relation,
+            part=sql.quote(part),
+            path=sql.quote(str(spool)),
+            encoding=sql.quote(session.info.parameter_status("server_encoding")),
+        )
+        return session.execute(statement).rowcount
+
+
+def create_row_type(
+    session: Session, decoder: Decoder, table: TableChanges, relation: int, columns: list[Column]
+) -> RowType:
+    """`columns` are those of `relation`. As a partition, it may have them in another order than `table`."""
+    printed = [column.name for column in table.columns]
+    fields = []
+    values = {}
+    unused = set()
+    for place, column in enumerate(columns):
+        if column.name in printed:
+            fields.append(f"c{place} {_type_name(decoder, table, column)}")
+            values[column.name] = _value(session, place, column)
+        else:
+            fields.append(f"c{place} bytea")
+            unused.add(place)
+    name = f"row_{relation}"
+    session.execute(f"CREATE TYPE {name} AS ({', '.join(fields)})")
+    for place in unused:
+        length, alignment = columns[place].shape
+        session.execute(RESHAPE, [length, ALIGNMENT_CODES[alignment], name, place + 1])
+    ((oid,),) = session.execute("SELECT %s::regtype::oid", [name])
+    return RowType(name, oid, relation, [values[one] for one in printed], frozenset(unused))
+
+
+def _type_name(decoder: Decoder, table: TableChanges, column: Column) -> str:
+    codec = decoder.codec(column.type)
+    if codec is None:
+        raise NeedsReplay(
+            f'the base backup\'s catalogs cannot print the type of "{column.name}" in '
+            f"{qualified_name(table.key)}"
+        )
+    return codec.type_name
+
+
+def _value(session: Session, place: int, column: Column) -> str:
+    stored = f"(r.value).c{place}"
+    if column.missing is None:
+        return stored
+    return f"CASE WHEN column_count > {place} THEN {stored} ELSE {sql.quote(column.missing, session)} END"
