@@ -6,8 +6,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from jobs.drill.failures import missing_object, names_in
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import decode_name, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, decode_name, read_only_transaction
 from pgbr.postgres.client.server_errors import facts_of
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.fingerprint import Fingerprint

@@ -13,9 +13,8 @@ from psycopg import sql
 
 from jobs.restore.target_server import create
 from jobs.restore.target_server.create import DatabaseProperties
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.client.connection.session import decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.servers import locales
 

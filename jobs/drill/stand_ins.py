@@ -16,8 +16,8 @@ from psycopg import sql
 
 from jobs.catalog import artifact
 from jobs.restore.processor import RestoreSource
-from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.fingerprint import Fingerprint
 from pgbr.postgres.fingerprint.definitions import STAND_IN_GROUP
 from pgbr.postgres.restore.saved_roles import saved_role_names

@@ -7,8 +7,8 @@ from pathlib import Path
 from jobs.databases.source import SourceDatabase
 from jobs.restore.target_server.lock import DATABASE_OID, TargetLock
 from jobs.restore.target_server.same_database import is_same_database
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.server import system_identifier
 
 

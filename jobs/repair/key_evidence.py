@@ -37,11 +37,10 @@ from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.introspect.server import system_identifier

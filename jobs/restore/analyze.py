@@ -12,8 +12,8 @@ from psycopg import sql
 
 from jobs.restore.target_server import sessions
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 
 # What a plain ANALYZE covers, largest first. Partitions are analyzed with their root, whose size is 0.

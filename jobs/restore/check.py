@@ -51,13 +51,13 @@ from jobs.restore.processor import restore_spec
 from jobs.restore.sequence_check import check_sequences, source_positions
 from jobs.restore.target_server import maintenance, sessions
 from jobs.restore.target_server.names import MAX_NAME_BYTES
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.request_limits import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, work_directory
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.deadline import SessionDeadline
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import ConnectionFailed, InvalidFlags, QueryFailed
 from pgbr.postgres.dump import scope
 from pgbr.postgres.dumpfiles.archive.contents import Contents

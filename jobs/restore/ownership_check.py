@@ -12,8 +12,7 @@ from functools import cached_property
 
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.prepare import RestoreSpec
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.inventory import Inventory
 from pgbr.postgres.introspect.target import TargetFacts

@@ -39,13 +39,13 @@ from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.properties import source_properties
 from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.role_creation import create_roles
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.settings_plan import SettingsPlan, plan_settings
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets, toolsets_for
 from jobs.runtime.scratch import RESERVE_BYTES, free_bytes
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import NoClientTools
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.scope import FULL

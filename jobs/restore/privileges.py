@@ -8,9 +8,9 @@ from contextlib import nullcontext
 import psycopg
 from psycopg import sql
 
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.script import default_privileges
 from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege

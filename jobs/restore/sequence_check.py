@@ -8,7 +8,7 @@ from dataclasses import replace
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables.sequences import positions_in
 from jobs.restore.target_server.sequences import Sequences, compare_sequences, read_sequences
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 import psycopg
 
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 MONETARY = "lc_monetary"
 # These all write 1234.56 as $1,234.56, so a server that lacks one of them can use another.

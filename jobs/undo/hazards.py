@@ -19,13 +19,12 @@ from jobs.errors import ServiceError
 from jobs.metadata.lease import Lease, take_until_round_ends
 from jobs.models import MigrationJob, RestoreJob
 from jobs.restore.tables import kept_access, queries
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.undo_state import TargetJob
 from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
 from jobs.undo.operations import target_conninfo
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.deadline import SessionDeadline
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.client.undo_names import is_not_undo
 

@@ -36,7 +36,6 @@ from jobs.restore.target_server import create, names, private
 from jobs.restore.target_server.lock import TargetLock, find_database_oid, lock_target
 from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.sequence_handover import SequenceHandover
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.swap import Rename, swap_databases
 from jobs.restore.token_limits import require_own_target
 from jobs.restore.undo_state import (
@@ -57,6 +56,7 @@ from jobs.undo.kept_rows import drop_rows, switch_rows
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first

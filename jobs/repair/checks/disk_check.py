@@ -15,8 +15,7 @@ from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_bytes

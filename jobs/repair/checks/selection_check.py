@@ -28,9 +28,8 @@ from jobs.repair.sources.from_transaction.refusals import refuse_timescaledb
 from jobs.restore.check import open_for_check
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import queries
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import find_missing_rows
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

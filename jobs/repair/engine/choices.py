@@ -19,9 +19,9 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.column_names import find_qualified
 from jobs.restore.tables import queries
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import NamePattern

@@ -49,8 +49,8 @@ from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.tables.transaction import begin
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names
 

@@ -22,11 +22,11 @@ from jobs.restore.tables.transaction import LockTimeout
 from jobs.restore.target_server import sessions
 from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed
 from pgbr.postgres.client import undo_names
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
 
 LOCK_ADVICE = "Try again when that session has finished, or raise `--lock-timeout`."

@@ -17,7 +17,7 @@ from psycopg import errors
 from jobs.repair.engine.tables.catalog import Description
 from jobs.repair.engine.tables.key_columns import SequenceColumn
 from jobs.repair.keys.old_keys import OldKeys
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
 from pgbr.util.text import quote_identifier
 

@@ -31,7 +31,7 @@ from jobs.repair.engine.tables.key_columns import (
 )
 from jobs.restore.tables import sequences
 from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.wal.sequences import Start
 

@@ -15,7 +15,7 @@ from jobs.repair.engine.staging.fit import live_tables
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.key_columns import SequenceColumn, numbered_key
 from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 INTEGER = re.compile(rb"\A(-?[0-9]{1,19})\Z")
 LAST_NUMBER = re.compile(rb"([0-9]{1,19})[^0-9]*\Z")  # as in `SequenceColumn.number`

@@ -25,8 +25,8 @@ from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -14,8 +14,8 @@ from jobs.repair.selections.narrowing import Narrowing
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.repair.selections.typed_values import ValueCheck, describe_type
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and values are sent with COPY

@@ -8,8 +8,8 @@ from jobs.repair.engine.tables.catalog import Description
 from jobs.repair.engine.tables.column_names import find_column, name_pattern
 from jobs.repair.engine.tables.key_columns import sequence_columns
 from jobs.repair.selections.selection import RepairSelection
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 
 # The pairs of columns that hold the same keys: those of foreign keys, and a column that a table inherits.
 LINKS = """

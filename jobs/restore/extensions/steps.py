@@ -12,8 +12,8 @@ from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.extensions.pg_cron import PG_CRON, CronPlan
 from jobs.restore.extensions.timescaledb import TimescalePlan, TimescaleScript
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
 from pgbr.postgres.restore.flags import RestoreFlags
 

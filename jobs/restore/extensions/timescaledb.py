@@ -13,9 +13,9 @@ import psycopg
 
 from jobs.restore.extensions.usage import Extension
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 
 TIMESCALEDB = Extension("timescaledb", "_timescaledb_catalog", "hypertable")

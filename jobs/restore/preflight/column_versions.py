@@ -8,7 +8,7 @@ import psycopg
 
 from jobs.restore.plan import RestorePlan
 from jobs.restore.preflight.finding import Finding
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.column_versions import OPTION, has_column_versions
 

@@ -12,7 +12,7 @@ from jobs.restore.preflight.compatibility import failure_level
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.pg_cron import SKIP_ADVICE, plan_pg_cron
 from jobs.restore.preflight.timescaledb import plan_timescaledb
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 
 

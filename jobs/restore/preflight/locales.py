@@ -19,7 +19,7 @@ from jobs.restore.target_server.create import (
     properties_of,
 )
 from jobs.restore.target_server.replaced_locale import replacement_properties
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.entry import Entry

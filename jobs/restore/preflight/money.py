@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 from jobs.restore.preflight.finding import Finding, Forecast, LevelName
 from jobs.restore.preflight.locales import INSTALL, ServerLocales
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import DOLLARS, MONETARY, TextFormats, uses_money
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.database_settings import DatabaseSettings, from_archive, from_manifest, read_settings
 from pgbr.postgres.dumpfiles.archive.contents import Contents

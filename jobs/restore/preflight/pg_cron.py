@@ -19,7 +19,7 @@ from jobs.restore.extensions.pg_cron import (
 from jobs.restore.extensions.usage import Source
 from jobs.restore.preflight.compatibility import failure_level
 from jobs.restore.preflight.finding import Finding, Forecast
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 
 RESTARTS_SINCE = "1.6"

@@ -8,8 +8,7 @@ from dataclasses import replace
 from jobs.restore.plan import RestorePlan
 from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.preflight.superuser import check_foreign
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.toc import Toc

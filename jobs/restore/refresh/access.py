@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from jobs.restore.refresh.counterparts import ObjectKey, choose, object_key, source_grantees, source_owners
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.script import default_privileges
 from pgbr.util.text import format_names, quote_identifier

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 
 import psycopg
 
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
 
 FIRST_USER_OID = 16384

@@ -9,8 +9,8 @@ from jobs.restore.access_check.model import Policy
 from jobs.restore.access_check.recorded import parse_policy
 from jobs.restore.refresh import counterparts
 from jobs.restore.refresh.access import Notes, TargetAccess
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import PUBLIC
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.util.text import format_names

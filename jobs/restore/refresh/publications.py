@@ -13,10 +13,10 @@ import psycopg
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.tables.queries import SCHEMA_PUBLICATIONS_SINCE
 from jobs.restore.target_server.session_defaults import with_options
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets_for
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.client.programs.binaries import choose_toolset
 from pgbr.postgres.client.programs.process import spawn

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jobs.restore.refresh.access import Notes
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import Settings, read_settings
 from pgbr.util.text import quote_identifier
 

@@ -16,11 +16,11 @@ from jobs.restore.refresh import derived, policies, publications, settings
 from jobs.restore.refresh.access import Notes, TargetAccess
 from jobs.restore.refresh.script import TARGET_SETTING, TEMPORARY_NAME_ADVICE, script_warnings
 from jobs.restore.target_server.create import owner_of
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import Settings
 from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc
 from pgbr.postgres.dumpfiles.script.errors import error_line, statement_head

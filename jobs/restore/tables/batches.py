@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from psycopg import ClientCursor, sql
 from psycopg.abc import Params
 
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 
 class Result(NamedTuple):

@@ -18,9 +18,9 @@ from psycopg import sql
 
 from jobs.access.secrets import decrypt, encrypt
 from jobs.restore.tables import kept_access, queries
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime import scratch
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 CHUNK_BYTES = 1 << 20

@@ -12,8 +12,7 @@ from psycopg import sql
 
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import queries
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.publications import excluded_tables
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations

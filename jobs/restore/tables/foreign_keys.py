@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from psycopg import sql
 
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 
 SQL = sql.SQL

@@ -33,10 +33,10 @@ from jobs.restore.tables.transaction import LockTimeout, Transaction, begin, tra
 from jobs.restore.target_server import sessions
 from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
 from pgbr.postgres.client import undo_names
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

@@ -17,8 +17,8 @@ from jobs.restore.tables import crash_copy, kept_access, queries
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.exclusions import Exclusion
 from jobs.restore.target_server import names
-from jobs.restore.target_server.sessions import Session
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 

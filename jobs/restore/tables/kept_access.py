@@ -14,8 +14,8 @@ from psycopg import sql
 
 from jobs.restore.tables.batches import fetch_each, run_together
 from jobs.restore.tables.queries import Table, with_partitions
-from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client import undo_names
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 # Followed by the schema and name of the source table. `jobs.undo.hazards` finds that table by the comment.

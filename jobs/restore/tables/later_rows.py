@@ -12,7 +12,7 @@ from jobs.restore.preflight.finding import LaterRows
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names, pluralize

@@ -12,7 +12,7 @@ from jobs.restore.tables import queries
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import RestoredTable
 from jobs.restore.tables.queries import LiveColumn, Table
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 SQL = sql.SQL

@@ -16,8 +16,7 @@ from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
 from jobs.restore.tables.row_exchange import AffectedTables
 from jobs.restore.tables.triggers import check_repack, check_triggers
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.columns import column_differences, columns_of
 from pgbr.postgres.dumpfiles.archive.entry import Entry

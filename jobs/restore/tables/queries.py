@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 
 from psycopg import sql
 
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import decode_name, name_bytes
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

@@ -24,8 +24,8 @@ from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.tables.triggers import refuse_during_repack
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import column_differences
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

@@ -10,7 +10,7 @@ from psycopg import sql
 
 from jobs.restore.tables.batches import fetch_each, run_together
 from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 

@@ -10,9 +10,9 @@ import psycopg
 from psycopg import sql
 
 from jobs.restore.tables import foreign_keys
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.text_formats import MONETARY, set_for_session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.script import default_privileges
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed, format_server_error
 from pgbr.postgres.dumpfiles.script.grants import OptionalGrants

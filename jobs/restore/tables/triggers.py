@@ -12,8 +12,8 @@ from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import queries
 from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names, join_names
 

@@ -11,9 +11,9 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.server import PROVIDERS
 from pgbr.util.text import quote_identifier
 

@@ -26,14 +26,13 @@ from jobs.restore.target_server import create, names, private, session_defaults,
 from jobs.restore.target_server.create import DatabaseProperties
 from jobs.restore.target_server.lock import TargetLock, find_database_name, find_database_oid
 from jobs.restore.target_server.sequence_handover import SequenceHandover
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.target_server.swap import Rename
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.connection.session import backend_pid
+from pgbr.postgres.client.connection.session import Session, backend_pid
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 
 # A server that has crashed needs time to restart.

@@ -25,13 +25,13 @@ from uuid import UUID
 import psycopg
 
 from jobs.restore.target_server import maintenance, sessions
-from jobs.restore.target_server.sessions import MAINTENANCE_LOCK_KEY, Session, SessionGroup
+from jobs.restore.target_server.sessions import MAINTENANCE_LOCK_KEY, SessionGroup
 from jobs.runtime.control import JobControl, Stopped
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.interface import HandBack, JobFailed
 from jobs.runtime.lock_watch import WatchedServer
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.connection.session import as_login_role, backend_pid
+from pgbr.postgres.client.connection.session import Session, as_login_role, backend_pid
 from pgbr.postgres.client.errors import ConnectionFailed, QueryFailed
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.util.backoff import blocked_job_delay, retry_during_handover

@@ -9,9 +9,9 @@ from pathlib import Path
 import psycopg
 
 from jobs.restore.target_server import names
-from jobs.restore.target_server.sessions import Session, SessionWatcher, connect_direct
+from jobs.restore.target_server.sessions import SessionWatcher, connect_direct
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.connection.session import decode_name
+from pgbr.postgres.client.connection.session import Session, decode_name
 from pgbr.postgres.client.errors import ConnectionFailed
 
 PREFERRED = "postgres"

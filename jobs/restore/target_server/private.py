@@ -7,8 +7,8 @@ from dataclasses import replace
 from psycopg import sql
 
 from jobs.restore.target_server.create import owner_of
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import changes, read_settings
 
 # One message is one transaction. The two users differ if the login has a default `role`.

@@ -11,9 +11,9 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.databases.metadata_database import QueryRunner
 from jobs.models import Database
 from jobs.restore.target_server.same_database import is_same_database
-from jobs.restore.target_server.sessions import Session
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import ConnectionFailed, InvalidConninfo
 
 MAX_CHECK_SECONDS = 30.0  # total time for checking servers that may host the protected database

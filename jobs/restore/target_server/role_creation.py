@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import psycopg
 
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.newer_versions import BACKSLASH_ADVICE, STANDARD_STRINGS, is_unsupported_setting
 from pgbr.postgres.restore.role_plan import MEMBERSHIP_OPTIONS_SINCE, RolePlan
 from pgbr.postgres.restore.saved_roles import SavedRole

@@ -14,10 +14,10 @@ import psycopg
 
 from jobs.databases.metadata_database import LOCK_SQL, UNLOCK_SQL
 from jobs.restore.target_server.lock import TRY_LOCK
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import masked_reason
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.deadline import SessionDeadline
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.connection.tunnel import tunnel_scope
 from pgbr.postgres.client.errors import ConnectionFailed
 

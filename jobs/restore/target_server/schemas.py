@@ -7,7 +7,7 @@ from collections import defaultdict
 from psycopg import sql
 
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.toc import RELATIONS, Toc
 from pgbr.postgres.restore.flags import RestoreFlags

@@ -19,9 +19,8 @@ from jobs.restore.target_server.sequences import (
     compare_sequences,
     read_sequences,
 )
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
-from pgbr.postgres.client.connection.session import backend_pid
+from pgbr.postgres.client.connection.session import Session, backend_pid
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.util.text import join_names
 

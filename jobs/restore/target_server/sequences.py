@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.connection.session import (
+    Session,
     allow_any_names,
     decode_name,
     name_bytes,

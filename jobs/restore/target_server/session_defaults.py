@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 import psycopg
 from psycopg import sql
 
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
+from pgbr.postgres.client.connection.session import Session
 
 # Any role may change its own defaults. They override the role's and the database's, but not the URL's.
 SET_DEFAULT = sql.SQL("ALTER ROLE SESSION_USER IN DATABASE {} SET {} = {}")

@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 from uuid import UUID
 
 import psycopg
@@ -19,11 +18,10 @@ from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from pgbr.postgres.client.connection import pooler
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.deadline import SessionDeadline, disconnect_session
-from pgbr.postgres.client.connection.session import as_login_role, backend_pid, terminate_sessions
+from pgbr.postgres.client.connection.session import Session, as_login_role, backend_pid, terminate_sessions
 from pgbr.postgres.client.connection.settings import pin_settings
 from pgbr.postgres.client.errors import QueryFailed
 
-Session = psycopg.Connection[Any]
 SessionFactory = Callable[[], Session]
 SessionWatcher = Callable[[Session], object]
 

@@ -9,10 +9,10 @@ import psycopg
 from psycopg import sql
 
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.settings_plan import SettingsPlan, merge, with_script_effects
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import (
     LIBRARY_LISTS,
     Change,

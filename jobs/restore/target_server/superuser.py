@@ -13,8 +13,8 @@ from itertools import pairwise
 import psycopg
 from psycopg import sql
 
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
 from pgbr.postgres.dumpfiles.archive.toc import Toc

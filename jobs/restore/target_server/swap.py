@@ -14,8 +14,9 @@ from psycopg import sql
 from jobs.restore.target_server import sessions
 from jobs.restore.target_server.lock import find_database_oid
 from jobs.restore.target_server.sequence_handover import SequenceHandover
-from jobs.restore.target_server.sessions import Session, SessionFactory
+from jobs.restore.target_server.sessions import SessionFactory
 from jobs.runtime.errors import first_line
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 
 MAX_ATTEMPTS = 5

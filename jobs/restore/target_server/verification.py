@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from psycopg import sql
 
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import PYTHON_CODECS
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.restore.flags import RestoreFlags

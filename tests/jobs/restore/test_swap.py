@@ -17,11 +17,11 @@ from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
 from jobs.restore.target_server import create, destination, maintenance, swap
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.names import temporary_database_name
-from jobs.restore.target_server.sessions import Session
 from jobs.services import ServiceError
 from jobs.undo.operations import delete_job, drop_expired, undo
 from jobs.undo.reconcile import reconcile_finished_jobs
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session
 from tests import servers
 from tests.jobs.backup.conftest import Source, in_a_thread
 from tests.jobs.restore.clients import Clients

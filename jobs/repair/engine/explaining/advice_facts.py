@@ -23,7 +23,7 @@ from jobs.repair.engine.tables.column_names import name_pattern
 from jobs.repair.engine.tables.column_types import INTEGER_BITS, is_number
 from jobs.repair.engine.tables.links import read_links
 from jobs.restore.tables.batches import run_together
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

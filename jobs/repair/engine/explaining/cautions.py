@@ -17,7 +17,7 @@ from jobs.repair.engine.tables.catalog import Reference, as_text
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.restore.tables.triggers import check_repack, describe_triggers
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

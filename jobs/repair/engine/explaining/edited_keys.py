@@ -14,7 +14,7 @@ from jobs.repair.engine.staging.sets import hashed_joins
 from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.repair.engine.tables.key_columns import sequence_columns
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -11,8 +11,7 @@ from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.report import RepairReport, SkippedRows
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import sample_values
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import decode_name
+from pgbr.postgres.client.connection.session import Session, decode_name
 from pgbr.util.spreadsheets import BYTE_ORDER_MARK, as_cell
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

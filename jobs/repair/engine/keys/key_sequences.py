@@ -15,7 +15,7 @@ from jobs.restore.tables import sequences
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import quote_identifier
 

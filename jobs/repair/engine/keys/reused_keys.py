@@ -15,7 +15,7 @@ from jobs.repair.engine.tables.catalog import Description, as_text, column_list,
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.repair.engine.tables.errors import without_values
 from jobs.restore.tables import queries
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names
 

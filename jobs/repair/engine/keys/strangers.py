@@ -21,7 +21,7 @@ from jobs.repair.engine.tables.catalog import Description, Reference, as_text, q
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -20,7 +20,7 @@ from jobs.repair.engine.staging.staged import Staged, describe_changes
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import column_list, qualified, same_text
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

@@ -21,8 +21,8 @@ from jobs.repair.engine.tables.catalog import (
     same_text,
 )
 from jobs.restore.tables.batches import run_together
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

@@ -11,7 +11,7 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import Reference, column_list, qualified, same_text
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.restore.tables.batches import fetch_each, run_together
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -18,7 +18,7 @@ from jobs.repair.engine.planning.selecting import keep_nothing, keep_parts, numb
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.catalog import same_text
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

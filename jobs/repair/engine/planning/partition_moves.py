@@ -6,7 +6,7 @@ from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import Description, compare, qualified, same_text
 from jobs.repair.engine.tables.key_columns import seems_unique
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

@@ -13,7 +13,7 @@ from jobs.repair.engine.planning.partition_moves import key_without_partitioning
 from jobs.repair.engine.staging.staged import Loader, Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.catalog import as_text, column_list
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -13,7 +13,7 @@ from psycopg import sql
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import column_list, same_text, text_array
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -21,8 +21,8 @@ from jobs.repair.engine.tables.column_types import may_hold, shorter_length
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import quote_identifier

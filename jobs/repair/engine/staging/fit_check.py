@@ -11,8 +11,8 @@ from jobs.repair.engine.staging.staged import Staged, column_definition, describ
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.catalog import same_text
 from jobs.repair.engine.tables.column_types import is_same_type
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

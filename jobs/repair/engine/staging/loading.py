@@ -31,8 +31,8 @@ from jobs.repair.engine.staging.staged import (
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import column_list, same_text
 from jobs.repair.engine.tables.errors import without_values
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -17,7 +17,7 @@ from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging import edits
 from jobs.repair.engine.staging.staged import Loader, Staged
 from jobs.repair.engine.tables.catalog import column_list, qualified, same_text
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

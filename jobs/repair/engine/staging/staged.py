@@ -12,7 +12,7 @@ from jobs.repair.engine.staging.fit import (
 )
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, same_text
 from jobs.repair.engine.tables.column_types import is_number
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

@@ -21,8 +21,7 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.repair.engine.tables.column_names import name_pattern
 from jobs.restore.tables.batches import run_together
-from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.client.connection.session import decode_name, name_bytes
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

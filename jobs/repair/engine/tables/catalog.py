@@ -13,7 +13,7 @@ from psycopg import sql
 from jobs.restore.tables import foreign_keys, queries
 from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import quote_identifier
 

@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable, Mapping
 
 from jobs.repair.engine.tables.catalog import Description
 from jobs.repair.engine.tables.column_names import find_column, find_in_table, name_pattern
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import quote_identifier
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from jobs.repair.engine.tables.catalog import Description, restricted_tables
 from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD
 from pgbr.util.text import quote_identifier

@@ -10,8 +10,8 @@ from jobs.repair.engine.tables.catalog import Description, references
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no query contains a value

@@ -10,7 +10,7 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.errors import error_without_values
 from jobs.restore.tables.foreign_keys import incoming_keys
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 

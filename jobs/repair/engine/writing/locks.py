@@ -11,7 +11,7 @@ from jobs.repair.engine.tables.errors import LOCK_ERRORS
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.transaction import LockTimeout
 from jobs.restore.tables.triggers import refuse_during_repack
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 # Far below the default deadlock_timeout, after which a waiting writer would look for a deadlock.
 BRIEF_WAIT = "50ms"

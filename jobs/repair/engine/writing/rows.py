@@ -19,8 +19,8 @@ from jobs.restore.tables import foreign_keys, kept_access, queries
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

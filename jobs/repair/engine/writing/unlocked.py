@@ -23,8 +23,8 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
 from jobs.restore.tables import queries
 from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.target_server.sessions import Session, cancel_statement
-from pgbr.postgres.client.connection.session import backend_pid
+from jobs.restore.target_server.sessions import cancel_statement
+from pgbr.postgres.client.connection.session import Session, backend_pid
 
 UNLOCKED_ROUNDS = 5  # of checks for conflicts
 # Far below the default deadlock_timeout.

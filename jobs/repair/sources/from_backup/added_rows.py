@@ -14,7 +14,7 @@ from jobs.repair.engine.tables.catalog import Description, column_list, qualifie
 from jobs.repair.selections.staged_rows import temporary_name
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.restore.tables import queries
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no query contains a value

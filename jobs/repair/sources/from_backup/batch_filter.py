@@ -11,7 +11,7 @@ from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.row_filter import RowFilter
 from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.repair.sources.from_backup.plan import RepairPlan
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

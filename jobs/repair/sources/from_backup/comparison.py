@@ -37,8 +37,8 @@ from jobs.repair.sources.from_backup.referring import add_referring
 from jobs.repair.sources.from_backup.sieve import INTEGERS, ONE_SPELLING, Sieve, columns_of_types
 from jobs.repair.sources.lines import has_repeated_line
 from jobs.restore.tables import sequences
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no query contains a value

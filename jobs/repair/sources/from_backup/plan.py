@@ -20,9 +20,8 @@ from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.repair.sources.from_backup.renames import OldColumns
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import ExistingObjects, Table
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

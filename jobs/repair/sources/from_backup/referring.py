@@ -13,7 +13,7 @@ from jobs.repair.engine.tables.catalog import REFERS_BY_NAME, ROOT, Description,
 from jobs.repair.engine.tables.column_names import name_pattern
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.restore.tables import queries
-from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.util.text import join_names
 

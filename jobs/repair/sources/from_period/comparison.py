@@ -25,8 +25,8 @@ from jobs.repair.sources.from_period.plan import PeriodPlan
 from jobs.repair.sources.from_period.states import DumpedState, StateLoader
 from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
+from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import first_of, join_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

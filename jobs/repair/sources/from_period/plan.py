@@ -19,9 +19,8 @@ from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.repair.sources.from_backup.renames import OldColumns, with_names
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
