@@ -7,6 +7,8 @@ import io
 from collections.abc import Sequence
 from dataclasses import replace
 
+from psycopg import sql
+
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.report import RepairReport, SkippedRows
 from jobs.repair.engine.staging.staged import Staged
@@ -50,7 +52,7 @@ def _query(staged: Staged, max_rows: int, max_bytes: int) -> str:
     return f"""
         WITH skipped AS (
             SELECT pgbr_n, COALESCE(p.pgbr_action, 'none') AS action,
-                COALESCE(p.pgbr_conflict, '{reasons.MIXED}') AS reason,
+                COALESCE(p.pgbr_conflict, {sql.quote(reasons.MIXED)}) AS reason,
                 {cells} AS cells
             FROM {staged.plan} p FULL JOIN {staged.mixed} m USING (pgbr_n)
             LEFT JOIN {staged.old} o USING (pgbr_n)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
+from psycopg import sql
+
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.changes import TableChanges
 from jobs.repair.engine.staging.staged import Loader, Staged
@@ -61,7 +63,8 @@ def mark_reused(session: Session, staged: Staged) -> None:
         is_whole = same_text("o", "d", staged.names)
         is_untouched = f"n.pgbr_replaces AND {is_whole} AND {same_text('l', 'n', staged.names)}"
     session.execute(f"""
-        UPDATE {staged.plan} p SET pgbr_conflict = '{reasons.REUSED_KEY}', pgbr_round = 0, pgbr_columns = NULL
+        UPDATE {staged.plan} p
+        SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0, pgbr_columns = NULL
         FROM {staged.pairs} JOIN {staged.displaced} d USING (pgbr_n)
         JOIN {staged.rows} l ON {staged.live.same_key("l", "n")}
         WHERE p.pgbr_n = n.pgbr_n AND p.pgbr_action = 'update' AND NOT ({is_untouched})""")

@@ -200,7 +200,8 @@ def mark_strangers(session: Session, staged: Staged) -> None:
     # Trusting the key of a row that a transaction deleted would not bring it back, so that keeps its reason.
     actions = "'update', 'insert'" if staged.changes.is_compared else "'update'"
     session.execute(f"""
-        UPDATE {staged.plan} p SET pgbr_conflict = '{reasons.REUSED_KEY}', pgbr_round = 0, pgbr_columns = NULL
+        UPDATE {staged.plan} p
+        SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
         AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
 

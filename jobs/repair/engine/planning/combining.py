@@ -83,7 +83,7 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
         WHEN n.pgbr_n IS NULL THEN CASE
             WHEN l.pgbr_tid IS NOT NULL AND NOT {same_text("l", "o", staged.names)} THEN {_taken(staged)}
         END
-        WHEN c.pgbr_displaced THEN '{reasons.MIXED}'
+        WHEN c.pgbr_displaced THEN {sql.quote(reasons.MIXED)}
         WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL AND NOT (c.pgbr_mixed AND {may_move_unseen}) THEN NULL
         ELSE {matching.conflict_reason(staged, later_columns=())} END"""
     clashing = matching.clashing_columns(staged)
@@ -99,7 +99,8 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
                     WHEN o.pgbr_n IS NOT NULL AND l.pgbr_tid IS NOT NULL THEN ROW({values})::{FORM} END,
                 r.pgbr_replaces OR c.pgbr_replaces,
                 -- It is no conflict that a row is gone, if it should never have been inserted.
-                COALESCE(NULLIF(r.pgbr_reason, CASE WHEN o.pgbr_n IS NULL THEN '{reasons.DELETED_LATER}' END),
+                COALESCE(NULLIF(r.pgbr_reason,
+                        CASE WHEN o.pgbr_n IS NULL THEN {sql.quote(reasons.DELETED_LATER)} END),
                     {reason}),
                 ARRAY(SELECT DISTINCT unnest(r.pgbr_columns || {clashing}) ORDER BY 1),
                 CASE WHEN r.pgbr_reason IS NULL THEN c.pgbr_mixed AND c.pgbr_n <> r.pgbr_row
@@ -150,9 +151,10 @@ def _describe_conflicts(session: Session, staged: Staged) -> None:
             pgbr_old = CASE WHEN {shows_oldest} THEN oldest.pgbr_old ELSE newest.pgbr_old END,
             pgbr_reason = CASE WHEN NOT r.pgbr_between THEN r.pgbr_reason
                 WHEN c.pgbr_edited IS NOT NULL
-                    THEN '{reasons.EDITED_AND_DELETED.format("")}' || array_to_string(c.pgbr_edited, ', ')
-                WHEN r.pgbr_columns = '{{}}' THEN '{reasons.MIXED}'
-                ELSE '{reasons.BOTH_CHANGED.format("")}' || array_to_string(r.pgbr_columns, ', ') END
+                    THEN {sql.quote(reasons.EDITED_AND_DELETED.format(""))}
+                        || array_to_string(c.pgbr_edited, ', ')
+                WHEN r.pgbr_columns = '{{}}' THEN {sql.quote(reasons.MIXED)}
+                ELSE {sql.quote(reasons.BOTH_CHANGED.format(""))} || array_to_string(r.pgbr_columns, ', ') END
         FROM {CHANGES} newest JOIN {staged.commits} c USING (pgbr_n)
         JOIN {CHANGES} oldest ON oldest.pgbr_row = newest.pgbr_n AND oldest.pgbr_earlier IS NULL
         WHERE newest.pgbr_n = r.pgbr_row AND r.pgbr_reason IS NOT NULL""")

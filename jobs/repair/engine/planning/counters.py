@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from psycopg import sql
+
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.selecting import numbers_of
@@ -70,7 +72,7 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
             if not names:
                 continue
             marked = session.execute(f"""
-                UPDATE {total.plan} p SET pgbr_conflict = '{reasons.PARTLY_BACK}', pgbr_round = 0
+                UPDATE {total.plan} p SET pgbr_conflict = {sql.quote(reasons.PARTLY_BACK)}, pgbr_round = 0
                 FROM {total.rows} l WHERE (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)
                 AND p.pgbr_action = 'update' AND p.pgbr_conflict IS NULL AND EXISTS ({related})
                 AND NOT {same_text("p", "l", names)}""")
@@ -101,7 +103,8 @@ def _rows_back(staged: Staged, columns: list[str]) -> str:
     for name in staged.changed:  # An update also needs nothing if its later values are kept.
         is_back.append(f"{same_text('p', 'o', [name])} AND NOT {same_text('o', 'n', [name])}")
     numbers = f"""SELECT pgbr_n FROM {staged.plan} p LEFT JOIN ({staged.pairs}) USING (pgbr_n)
-        WHERE pgbr_conflict = '{reasons.PARTLY_BACK}' OR pgbr_action = 'none' AND ({" OR ".join(is_back)})"""
+        WHERE pgbr_conflict = {sql.quote(reasons.PARTLY_BACK)}
+        OR pgbr_action = 'none' AND ({" OR ".join(is_back)})"""
     forms = [
         f"SELECT pgbr_n, {column_list(columns)} FROM {one}" for one in (staged.plan, staged.old, staged.new)
     ]

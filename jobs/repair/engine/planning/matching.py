@@ -104,16 +104,16 @@ def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> st
     clashing = clashing_columns(staged)
     rewritten = _rewritten_columns(staged, later_columns)
     return f"""CASE
-        WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN '{NOT_FOUND}'
-        WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN '{DELETED_LATER}' END
+        WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN {sql.quote(NOT_FOUND)}
+        WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN {sql.quote(DELETED_LATER)} END
         WHEN o.pgbr_n IS NULL
-            THEN '{REWRITTEN.format("")}' || NULLIF(array_to_string({rewritten}, ', '), '')
+            THEN {sql.quote(REWRITTEN.format(""))} || NULLIF(array_to_string({rewritten}, ', '), '')
         WHEN {CHANGED_LATER} = ANY (s.states)
             THEN 'changed later in ' || array_to_string({clashing}, ', ')
         WHEN {CANNOT_ADJUST} = ANY (s.states) THEN 'NULL or an overflow prevents adjusting '
             || array_to_string({_columns_in(staged, CANNOT_ADJUST)}, ', ')
         WHEN {NUMBER_IS_BACK} = ANY (s.states)
-            THEN 'changed later in ' || array_to_string({clashing}, ', ') || '{BACK_TO_OLD_NUMBER}'
+            THEN 'changed later in ' || array_to_string({clashing}, ', ') || {sql.quote(BACK_TO_OLD_NUMBER)}
         WHEN {IDENTITY} = ANY (s.states) THEN 'a GENERATED ALWAYS identity column cannot be updated'
     END"""
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from psycopg import sql
+
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import Description, compare, qualified, same_text
@@ -30,7 +32,7 @@ def mark_moved(session: Session, staged: Staged) -> None:
     if is_same_row:
         session.execute(f"""
             UPDATE {staged.plan} p
-            SET pgbr_action = 'delete', pgbr_conflict = '{reasons.MOVED}', pgbr_round = 0
+            SET pgbr_action = 'delete', pgbr_conflict = {sql.quote(reasons.MOVED)}, pgbr_round = 0
             FROM {staged.new} n WHERE n.pgbr_n = p.pgbr_n AND p.pgbr_action = 'none'
             AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = p.pgbr_n)
             AND EXISTS (SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (

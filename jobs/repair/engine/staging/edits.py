@@ -71,7 +71,9 @@ def discard(session: Session, staged: Staged, names: Collection[str]) -> None:
 
 def blocking_columns(session: Session, staged: Staged) -> list[str]:
     """Return the columns whose edits keep deleted rows from coming back."""
-    return _deleted_rows(session, staged, f"pgbr_conflict ^@ '{reasons.EDITED_AND_DELETED.format('')}'")[1]
+    return _deleted_rows(
+        session, staged, f"pgbr_conflict ^@ {sql.quote(reasons.EDITED_AND_DELETED.format(''))}"
+    )[1]
 
 
 def loss_warnings(session: Session, staged: Staged) -> Iterator[str]:

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 
+from psycopg import sql
+
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging import edits
 from jobs.repair.engine.staging.staged import Loader, Staged
@@ -57,7 +59,8 @@ def load_own_changes(session: Session, staged: Staged, load: Loader, discarded: 
         DELETE FROM {staged.plan} WHERE {is_split};
         DELETE FROM {staged.new} WHERE {is_split};
         DELETE FROM {staged.mixed} WHERE {is_split};
-        UPDATE {staged.commits} SET pgbr_reason = '{reasons.MIXED}' WHERE pgbr_n IN (TABLE {staged.mixed})""")
+        UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.MIXED)}
+        WHERE pgbr_n IN (TABLE {staged.mixed})""")
     load(staged.index, "own_old", f"{staged.plan} ({columns})")
     load(staged.index, "own_new", f"{staged.new} ({columns})")
     session.execute(f"ANALYZE {staged.ends}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n)")
@@ -70,7 +73,7 @@ def doubt_unread(session: Session, staged: Staged) -> None:
     if staged.is_set:
         session.execute(f"""
             WITH doubted AS (
-                UPDATE {staged.commits} SET pgbr_reason = '{reasons.UNREAD}'
+                UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.UNREAD)}
                 WHERE pgbr_origin = 'unread' AND pgbr_reason IS NULL RETURNING pgbr_n
             )
             INSERT INTO {staged.mixed} TABLE doubted""")
@@ -142,12 +145,12 @@ def mark_ambiguous(session: Session, staged: Staged, by_old: Sequence[str], by_n
             AND pgbr_row IN ({_intersection([has_new, *by_new])})
             INTERSECT SELECT pgbr_row FROM {LINKS} JOIN unmatched USING (pgbr_n)
         )
-        UPDATE {staged.commits} c SET pgbr_reason = '{reasons.AMBIGUOUS}'
+        UPDATE {staged.commits} c SET pgbr_reason = {sql.quote(reasons.AMBIGUOUS)}
         FROM {LINKS} k JOIN ambiguous USING (pgbr_row) WHERE k.pgbr_n = c.pgbr_n AND pgbr_reason IS NULL
         -- An insert is marked too, because `--where-new` leaves out the delete that came before it.
         AND c.pgbr_n IN (TABLE unmatched UNION ({has_new} EXCEPT ({has_old})));
         DROP TABLE {LINKS}""")
-    return f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_reason = '{reasons.AMBIGUOUS}'"
+    return f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_reason = {sql.quote(reasons.AMBIGUOUS)}"
 
 
 def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> None:
@@ -161,7 +164,7 @@ def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> N
         link_changes(session, staged)
         session.execute(f"""
             WITH marked AS (
-                UPDATE {staged.commits} c SET pgbr_reason = '{reasons.RELOADED}'
+                UPDATE {staged.commits} c SET pgbr_reason = {sql.quote(reasons.RELOADED)}
                 FROM {LINKS} k JOIN {staged.new} n USING (pgbr_n)
                 JOIN {staged.plan} p ON p.pgbr_n = k.pgbr_earlier
                 WHERE c.pgbr_n = n.pgbr_n AND NOT {same_text("p", "n", columns)}
