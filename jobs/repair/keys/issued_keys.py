@@ -84,7 +84,9 @@ def _shows_its_number(session: Session, key: SequenceColumn, number: int) -> boo
 
 def _skipped_numbers(key: SequenceColumn, start: Start) -> bool:
     """Return whether the sequence was set ahead, as people do once it has run into imported keys."""
-    return start.following is not None and start.following > start.value + key.margin
+    if not start.is_called or start.following is None:  # An unused sequence has run into nothing.
+        return False
+    return start.following > start.value + key.margin
 
 
 def _has_suspect_row(session: Session, live: Description, key: SequenceColumn, deleted: set[int]) -> bool:
