@@ -154,12 +154,9 @@ class KeyEvidence:
                 if highest is None:
                     continue
                 # The WAL has a position that is ahead. If the sequence never went back, its own is closer.
-                if (
-                    starts
-                    and highest == source
-                    and not self.history.may_have_gone_back(session, live, key, source)
-                ):
-                    highest = min(source, sequences.last_issued(session, key.sequence) or source)
+                is_from_wal = bool(starts) and highest == source
+                if is_from_wal and not self.history.may_have_gone_back(session, live, key, highest):
+                    highest = min(highest, sequences.last_issued(session, key.sequence) or highest)
                     positions[key.sequence] = SequencePosition(key.sequence, highest, is_called=True)
                 issued.append(SequencePosition(key.sequence, highest, is_called=True))
         return replace(changes, sequences=list(positions.values()), issued=issued)

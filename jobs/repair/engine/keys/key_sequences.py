@@ -109,10 +109,8 @@ def _position_for(
     """Return the position that one column needs, if any. `source` is given if the sequence is behind it."""
     staged, column, first = written
     returning = _returning_rows(staged, column.name)
-    if not (
-        column.is_plain or column.is_formula
-    ):  # No value can be compared with the sequence, so any counts.
-        return source
+    if not (column.is_plain or column.is_formula):
+        return source  # The values cannot be compared with the sequence, so any counts.
     if column.is_formula:
         highest = _highest_in_formula(session, written, source, limit)
         if highest is None:
