@@ -22,7 +22,6 @@ from jobs.metadata.connections import session_settings
 from jobs.metadata.sql import execute
 from jobs.queue import sql
 from pgbr.database.base import BoundedConnection, is_read_only
-from pgbr.postgres.client.connection.deadline import disconnect_session
 from pgbr.util.backoff import backoff_delay
 
 WAKE = "pgbr_jobs"  # payload: the queue's name
@@ -108,6 +107,9 @@ class Listener:
 
     def close(self) -> None:
         """Stop listening, without waiting for the thread."""
+        # Imported late, because commands import this module only to send notifications.
+        from pgbr.postgres.client.connection.deadline import disconnect_session
+
         with self._lock:
             self._closed.set()
             if self._connection is not None:
