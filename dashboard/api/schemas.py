@@ -162,6 +162,9 @@ class JobRepair(RepairSelection):
     replay_notice: str | None = Field(
         None, description="Why this job replays transactions, and at what cost."
     )
+    key_check_notice: str | None = Field(
+        None, description="Why this job recovers tables to check for reused keys, and at what cost."
+    )
     trust_keys: bool = False
     skip_conflicts: bool
     keep_tables: list[str]

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from jobs.repair.engine.model.advice import Advice
     from jobs.repair.engine.model.nearby import Nearby, NearbyLine
 
+REPLAY_NOTICES = ("replay_notice", "key_check_notice")  # keys in a job's `repair` column
+
 MAX_WARNINGS = 20
 MAX_UNRELATED = 3
 # No entry for a failed drill: its job fails.
@@ -118,8 +120,9 @@ def _format_repair(view: JobView) -> list[str]:
             f"  To bring deleted rows back without their edits, add `{printable(report.discard_options)}`."
         ]
     lines += _format_nearby(view, report.nearby)
-    if notice := view.repair.get("replay_notice"):
-        lines += [f"  {printable(notice)}"]
+    for key in REPLAY_NOTICES:
+        if notice := view.repair.get(key):
+            lines += [f"  {printable(notice)}"]
     if is_preview and (report.has_changes or advice.keep_columns):
         lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, advice)]
     elif report.blocked_seconds:

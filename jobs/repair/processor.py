@@ -24,7 +24,7 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
 from jobs.repair.engine.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.enqueue import check_target
-from jobs.repair.key_evidence import KeyEvidence
+from jobs.repair.key_evidence import UNSEARCHED_WAL, KeyEvidence
 from jobs.repair.keys import truncations
 from jobs.repair.keys.key_history import KeyHistory
 from jobs.repair.orders.order import RepairOrder, format_counts, recorded_order
@@ -60,7 +60,6 @@ UNCHECKED_KEYS = (
     "An earlier release stored the rows of job {} without checking their keys, and {}. Start a new preview."
 )
 LOCK_RETRY_SECONDS = 1.0
-UNSEARCHED_WAL = "not all later WAL could be searched for a sequence that was set back"
 NOT_STORED = "The rows are too many to store, so applying them reads the source again."
 
 
@@ -206,17 +205,17 @@ class _Run:
     def _read_changes(self, lock: TargetLock) -> Changes:
         evidence = KeyEvidence(self.job, self.order, lock, self.folder, self.control)
         changes = self._read_source(lock, evidence.history)
-        if self.order.policy.trust_keys:
-            return evidence.with_issued_numbers(changes)
-        if changes.estimated and not evidence.has_all_wal and not self.has_previewed_rows:
-            self.changes = replace(self._transaction_changes(UNSEARCHED_WAL), nearby=changes.nearby)
+        if not self.has_previewed_rows and (reason := evidence.replay_reason(changes)):
+            self.changes = replace(self._transaction_changes(reason), nearby=changes.nearby)
             self.is_stored = None
             changes = self._read_source(lock, evidence.history)
+        if self.order.policy.trust_keys:
+            return evidence.for_this_job(changes)
         if changes.lacks_key_evidence:
             changes = self._check_older_preview(changes, lock, evidence)
-        elif evidence.complete(changes):
+        elif evidence.complete(changes, partial(self._note, "key_check_notice")):
             self.is_stored = None
-        return evidence.with_issued_numbers(changes)
+        return evidence.for_this_job(changes)
 
     def _check_older_preview(self, changes: Changes, lock: TargetLock, evidence: KeyEvidence) -> Changes:
         """Read the source again for the evidence that the preview lacks, and refuse if keys were reissued.
@@ -225,7 +224,7 @@ class _Run:
         """
         try:
             if isinstance(self.order.source, Transactions):
-                current = self._transaction_changes("" if evidence.has_all_wal else UNSEARCHED_WAL)
+                current = self._transaction_changes("" if evidence.log.is_complete else UNSEARCHED_WAL)
             else:
                 current = self._compare(lock, evidence.history).changes
         except (JobFailed, ServiceError) as error:
@@ -234,7 +233,7 @@ class _Run:
         known = {position.key for position in changes.sequences}
         added = [position for position in current.sequences if position.key not in known]
         changes = replace(changes, source=current.source, sequences=[*changes.sequences, *added])
-        if current.reissued or evidence.complete(changes):
+        if current.reissued or evidence.complete(changes, partial(self._note, "key_check_notice")):
             raise JobFailed(
                 UNCHECKED_KEYS.format(self.order.preview_id, "a sequence may have gone back since")
             )
@@ -274,12 +273,12 @@ class _Run:
             self.folder,
             self.control,
             target,
-            self._note_replay,
+            partial(self._note, "replay_notice"),
             replay_reason,
         )
 
-    def _note_replay(self, notice: str) -> None:
-        self.row.repair = (self.row.repair or {}) | {"replay_notice": notice}
+    def _note(self, key: str, notice: str) -> None:
+        self.row.repair = (self.row.repair or {}) | {key: notice}
         save_history(self.job, self.control, repair=self.row.repair)
 
     def _stored_changes(self) -> Changes | None:

@@ -130,12 +130,14 @@ def read_recovered(
     folder: Path,
     control: JobControl,
     read: Callable[[Recovered], Result],
+    on_unpack: Callable[[int], object] = str,
 ) -> Result:
     """Call `read` inside `recover`, having unpacked only the target's database or the tables in `flags`.
 
-    If it needs more, it is called again with the whole server.
+    If it needs more, it is called again with the whole server. `on_unpack` is as in `Progress`.
     """
-    point, progress = target.point, Progress()
+    point = target.point
+    progress = Progress(on_unpack=on_unpack)
     names, oids = [target.database], []
     if point is not None and target.database in ("", point.database_name):
         names, oids = [point.database_name], [point.database_oid]

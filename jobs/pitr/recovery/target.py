@@ -29,6 +29,7 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.servers.server_tools import ServerTools
 from pgbr.postgres.wal.lsn import format_lsn, history_name, segment_start
 from pgbr.postgres.wal.target import Stop, find_stop
+from pgbr.util.text import format_bytes
 
 OUTAGE_SECONDS = 2.0  # between attempts while the metadata database is unreachable
 MAX_WARNINGS = 3  # Every download may add one.
@@ -236,3 +237,20 @@ def _scan_start(route: Route) -> int:
     boundaries = (file.records_end_lsn for file in earlier if last and file.end_lsn <= last.start_lsn)
     start = max(boundaries, default=0)
     return start if start > route.plan.base.end_lsn else 0
+
+
+def describe_cost(routes: Sequence[Route], unpacked_bytes: int) -> str:
+    """Return a sentence with an estimate for these recoveries, given what one of them unpacks."""
+    downloaded = 0.0
+    wal_bytes = 0
+    for route in routes:
+        share = min(unpacked_bytes / max(route.plan.base.data_bytes, 1), 1)
+        downloaded += share * sum(copies[0].size for copies in route.lineage)
+        for file in route.plan.files:
+            if file.end_lsn > route.first_lsn:
+                downloaded += file.size
+                wal_bytes += file.end_lsn - file.start_lsn
+    return (
+        f"The replay downloads about {format_bytes(round(downloaded))}, unpacks "
+        f"{format_bytes(unpacked_bytes * len(routes))} and applies {format_bytes(wal_bytes)} of WAL."
+    )

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from jobs.repair.engine.tables import catalog, live_table
 from jobs.repair.engine.tables.column_names import find_in_table
 from jobs.repair.engine.tables.key_columns import numbered_key
-from jobs.repair.keys.key_history import went_back
 from jobs.repair.keys.truncations import truncated_tables
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period
@@ -86,8 +85,7 @@ def _was_set_back(session: Session, table: Table, dumps: Sequence[DumpedTables])
     key = numbered_key(session, catalog.describe(session, table))
     if key is None or not dumps:
         return False
-    positions = dumps[0].sequences()
-    return key.sequence in went_back(positions, sequences.current_positions(session, positions))
+    return any(position.key == key.sequence for position in sequences.behind(session, dumps[0].sequences()))
 
 
 def _warning(table: Table, size: str, reason: str) -> Finding:

@@ -268,7 +268,7 @@ def _completed(
         report.unselected.extend(summary.similar_changes(staged, changes.others))
         if staged.is_set and counts.conflicts and (names := edits.blocking_columns(session, staged)):
             report.edited_columns[staged.live.name] = names
-    warnings += plan_cautions(session, chosen.tables, report, policy)
+    warnings += plan_cautions(session, chosen.tables, report, policy, changes)
     report = replace(
         report, warnings=warnings, notes=notes, left_out=chosen.left_out, referring=changes.referring
     )

@@ -1,1 +1,4 @@
-"""The evidence that a key may name another row by now, and the rules that judge it."""
+"""Whether a key may name another row by now.
+
+`key_history` collects the facts from `sequence_log`, `old_keys` and `truncations`, and `verdict` judges them.
+"""

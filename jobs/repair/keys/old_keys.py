@@ -1,20 +1,20 @@
-"""The keys in a repair's old rows, which show how far their sequences had come."""
+"""The keys that a repair's old rows have or refer to."""
 
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass
-from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from jobs.repair.engine.keys.strangers import named_parents
-from jobs.repair.engine.model.changes import Changes, Side, rows_file
+from jobs.repair.engine.keys.strangers import key_references
+from jobs.repair.engine.model.changes import Changes, Part, rows_file
 from jobs.repair.engine.staging.fit import live_tables
 from jobs.repair.engine.tables import catalog
-from jobs.repair.engine.tables.key_columns import SequenceColumn, numbered_key
-from jobs.restore.tables.journal import SequencePosition
+from jobs.repair.engine.tables.catalog import Reference
+from jobs.repair.engine.tables.key_columns import SequenceColumn, named_references
+from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session
 
 INTEGER = re.compile(rb"\A(-?[0-9]{1,19})\Z")
@@ -22,96 +22,90 @@ LAST_NUMBER = re.compile(rb"([0-9]{1,19})[^0-9]*\Z")  # as in `SequenceColumn.nu
 
 
 class _Holder(NamedTuple):
-    """The column `name` of the changed table with `number`, which has values of the table `parent`.
+    """The changed table at `place` in `Changes.tables`, whose rows have values of some live table.
 
-    Without a `parent_column`, it refers to the parent's ID only by its name.
+    `columns` maps that table's columns to its own.
     """
 
-    number: int
-    name: str
-    parent: int
-    parent_column: str | None
+    place: int
+    columns: dict[str, str]
 
 
-@dataclass
 class OldKeys:
-    session: Session
-    changes: Changes
+    """`holders` has the changed tables and their parents by OID. A reused key would matter in `exposed`."""
 
-    @cached_property
-    def of_transactions(self) -> list[tuple[SequenceColumn, int]]:
-        """Each table's highest old key, in ascending order. After a setval(), the source is behind it."""
-        found = []
-        for index, changed in enumerate(self.changes.tables):
-            if changed.is_compared or not has_rows(rows_file(self.changes.folder, index, "old")):
+    def __init__(self, session: Session, changes: Changes) -> None:
+        self.changes = changes
+        self.holders: dict[int, list[_Holder]] = defaultdict(list)
+        self.exposed: set[int] = set()
+        for place, changed in enumerate(changes.tables):
+            if not (changes.is_set or _has_rows(rows_file(changes.folder, place, "old"))):
                 continue
-            for table in live_tables(self.session, changed):
-                key = numbered_key(self.session, catalog.describe(self.session, table))
-                if key and (highest := self._highest(index, key.name, key)) is not None:
-                    found.append((key, highest))
-        return sorted(found, key=lambda one: one[1])
+            for table in live_tables(session, changed):
+                live = catalog.describe(session, table)
+                own = _Holder(place, {column.name: column.name for column in live.columns})
+                self.holders[table.oid].append(own)
+                # If a transaction only deleted rows, a unique index notices that a key was taken.
+                if (
+                    changed.is_compared
+                    or changes.is_set
+                    or _has_rows(rows_file(changes.folder, place, "new"))
+                ):
+                    self.exposed.add(table.oid)
+                for link in [*catalog.references(session, [table]), *named_references(session, live)]:
+                    if link.child.root == table.oid:
+                        self._add_parent(session, link, own)
 
-    def positions(self) -> Iterator[SequencePosition]:
-        """Yield the keys `of_transactions` that are plain. Digits in other keys can be a hash or a year."""
-        for key, highest in self.of_transactions:
-            if key.is_plain:
-                yield SequencePosition(key.sequence, highest, is_called=True)
+    def _add_parent(self, session: Session, link: Reference, child: _Holder) -> None:
+        """Add a parent, and the tables whose key it shares, as a profile shares its user's ID."""
+        pairs = zip(link.child.columns, link.parent.columns, strict=True)
+        holder = _Holder(child.place, {other: child.columns.get(own, "") for own, other in pairs})
+        oid = link.parent.root
+        if holder in self.holders[oid]:
+            return
+        self.holders[oid].append(holder)
+        self.exposed.add(oid)
+        for parent in queries.tables_by_oid(session, [oid]):
+            for further in key_references(session, parent):
+                self._add_parent(session, further, holder)
 
-    def positions_of(self, oid: int, key: SequenceColumn) -> Iterator[SequencePosition]:
-        """Yield the highest values of a table's key that old rows have or refer to."""
-        for holder in self._holders_of(oid, key):
-            if (highest := self._highest(holder.number, holder.name, key)) is not None:
-                yield SequencePosition(key.sequence, highest, is_called=True)
+    def numbers(self, oid: int, key: SequenceColumn, part: Part) -> Iterator[tuple[int, int]]:
+        """Yield the values of a table's column in all changed tables, each after the number of its line."""
+        for holder in self.holders[oid]:
+            yield from self._numbers(holder.place, holder.columns.get(key.name), key, part)
 
-    def numbers_of(self, oid: int, key: SequenceColumn, among: range) -> set[int]:
-        """Return the values of a table's key within a range that old rows have or refer to."""
-        found: set[int] = set()
-        for holder in self._holders_of(oid, key) if among else ():
-            found.update(one for one in self._numbers(holder.number, holder.name, key) if one in among)
-        return found
+    def lacks_column(self, oid: int, key: SequenceColumn) -> bool:
+        """Return whether old rows refer to a table, but do not show by which key, as after a rename."""
+        for holder in self.holders[oid]:
+            changed = self.changes.tables[holder.place]
+            names = [column.name for column in changed.columns]
+            if changed.whole_rows and holder.columns.get(key.name) not in names:
+                return True
+        return False
 
     def deleted_among(self, oid: int, key: SequenceColumn, numbers: set[int]) -> set[int]:
         """Return those values of a table's key that the transactions deleted, and did not insert again."""
-        for index, changed in enumerate(self.changes.tables):
+        for place, changed in enumerate(self.changes.tables):
             if changed.oid == oid:
-                old = numbers.intersection(self._numbers(index, key.name, key))
-                return old.difference(self._numbers(index, key.name, key, "new"))
+                old = numbers.intersection(one for _, one in self._numbers(place, key.name, key, "old"))
+                return old.difference(one for _, one in self._numbers(place, key.name, key, "new"))
         return set()
 
-    def _holders_of(self, oid: int, key: SequenceColumn) -> list[_Holder]:
-        return [one for one in self._holders if one.parent == oid and one.parent_column in (key.name, None)]
-
-    @cached_property
-    def _holders(self) -> set[_Holder]:
-        found = set()
-        for index, changed in enumerate(self.changes.tables):
-            for table in live_tables(self.session, changed):
-                for column in changed.columns:
-                    found.add(_Holder(index, column.name, table.oid, column.name))
-                for parent, name in named_parents(self.session, table.oid):
-                    found.add(_Holder(index, name, parent, None))
-                for link in catalog.references(self.session, [table]):
-                    if link.child.root == table.oid:
-                        for name, other in zip(link.child.columns, link.parent.columns, strict=True):
-                            found.add(_Holder(index, name, link.parent.root, other))
-        return found
-
-    def _highest(self, index: int, name: str, key: SequenceColumn) -> int | None:
-        """Return the highest number in a column of a changed table's old rows, if there is any."""
-        return max(self._numbers(index, name, key), default=None)
-
-    def _numbers(self, index: int, name: str, key: SequenceColumn, side: Side = "old") -> Iterator[int]:
-        path = rows_file(self.changes.folder, index, side)
-        names = [column.name for column in self.changes.tables[index].columns]
-        if name not in names or not has_rows(path):
+    def _numbers(
+        self, place: int, name: str | None, key: SequenceColumn, part: Part
+    ) -> Iterator[tuple[int, int]]:
+        path = rows_file(self.changes.folder, place, part)
+        names = [column.name for column in self.changes.tables[place].columns]
+        if name not in names or not _has_rows(path):
             return
-        place = names.index(name) + 1
+        field = names.index(name) + 1
         pattern = INTEGER if key.is_plain else LAST_NUMBER
         with path.open("rb") as lines:
             for line in lines:
-                if match := pattern.search(line.removesuffix(b"\n").split(b"\t")[place]):
-                    yield int(match[1])
+                values = line.removesuffix(b"\n").split(b"\t")
+                if match := pattern.search(values[field]):
+                    yield int(values[0]), int(match[1])
 
 
-def has_rows(path: Path) -> bool:
+def _has_rows(path: Path) -> bool:
     return path.exists() and path.stat().st_size > 0

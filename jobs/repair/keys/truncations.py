@@ -1,9 +1,10 @@
-"""Find truncations and drops of a repair's tables among the recovery points."""
+"""Find truncations, drops and restores of a repair's tables, among the recovery points and the jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from enum import Enum, auto
 
 from django.db.models import QuerySet
 
@@ -23,6 +24,14 @@ from pgbr.postgres.dumpfiles.patterns import NamePattern
 GOING_BACK = ("replace", "existing")
 RECENT = timedelta(days=1)
 MAX_POINTS_READ = 1000
+
+
+class Restored(Enum):
+    """The state with which a target was last replaced, if at all, in relation to the source."""
+
+    EARLIER = auto()  # Its keys mean the same as the source's, but it may lack some.
+    LATER = auto()  # It has issued all of the source's keys.
+    DIVERGED = auto()  # It may be from after another replacement, so that any of its keys can be reused.
 
 
 def truncated_tables(order: RepairOrder, source: OldState) -> set[RelationKey]:
@@ -67,8 +76,24 @@ def first_undone_point(job: RestoreJob) -> RecoveryPoint | None:
     return points.exclude(relation_oid=0).last()
 
 
-def count_database_drops(order: RepairOrder, since: datetime) -> int:
-    return _points(order).filter(kind=PointKind.DROP_DATABASE, time__gte=since).count()
+def restored_state(order: RepairOrder, source: OldState, target_oid: int) -> Restored:
+    database = order.database
+    backup = source.start.backup
+    since = (backup.started_at or backup.created_at) if backup else source.span(database)[0]
+    restores = RestoreJob.objects.filter(
+        database=database, target_name=order.target_name, landed_oid__isnull=False, created_at__gt=since
+    )
+    drops = _points(order).filter(kind=PointKind.DROP_DATABASE, time__gte=since).count()
+    count = max(restores.count(), drops + restores.filter(mode="replace").count())
+    own = restores.filter(backup__database=database)
+    present = own.filter(landed_oid=target_oid)
+    if present.filter(backup__completed_at__lt=since).exists():
+        return Restored.EARLIER
+    # The WAL shows exactly where the sequences were restored to, and a clone's time is unknown.
+    is_own_backup = backup is not None and backup.database_id == database.id
+    if is_own_backup and present.exists() and own.filter(backup__started_at__gte=since).count() == count:
+        return Restored.LATER
+    return Restored.DIVERGED if count > 1 else Restored.EARLIER
 
 
 def truncated_by(source: Transactions) -> list[RelationKey]:

@@ -85,6 +85,7 @@ class RepairOrder:
             **self.policy.as_dict(),
             "preview_id": str(self.preview_id) if self.preview_id else None,
             "replay_notice": None,
+            "key_check_notice": None,
             "result": None,
             "stopped_by_conflicts": False,
             "undo": None,

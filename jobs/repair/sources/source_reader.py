@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -16,7 +16,7 @@ from jobs.pitr.recovery.dump import dump_database
 from jobs.pitr.recovery.processor import source_name
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.pitr.recovery.replay import Recovered, read_recovered
-from jobs.pitr.recovery.target import RecoveryTarget
+from jobs.pitr.recovery.target import RecoveryTarget, describe_cost, plan_route
 from jobs.queue.job import Job
 from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.keys.key_history import KeyHistory
@@ -75,9 +75,17 @@ class _Opened:
 
 
 def recover_states(
-    job: Job, order: RepairOrder, folder: Path, control: JobControl, dumps: Path | None = None
+    job: Job,
+    order: RepairOrder,
+    folder: Path,
+    control: JobControl,
+    dumps: Path | None = None,
+    on_cost: Callable[[str], object] | None = None,
 ) -> list[Origin]:
-    """Return the order's states apart from now, with a dump for each time. This does not use the target."""
+    """Return the order's states apart from now, with a dump for each time. This does not use the target.
+
+    `on_cost` gets a sentence with the cost of each recovery, before its download.
+    """
     source = order.source
     dumps = dumps or folder / "dumps"
     restore = _TableRestore.of(order.selection, RestoreFlags.from_dict(order.flags))
@@ -91,6 +99,11 @@ def recover_states(
         name = source_name(target, recovered)
         return dump_database(job, recovered, name, restore, Path(mkdtemp(dir=dumps)), control)
 
+    def report_cost(target: RecoveryTarget, unpacked_bytes: int) -> None:
+        if on_cost:
+            route = control.retry_on_outage(partial(plan_route, target))
+            on_cost(describe_cost([route], unpacked_bytes))
+
     dumps.mkdir()
     for state in source.states:
         if state.backup:
@@ -98,7 +111,9 @@ def recover_states(
         elif source.server and state.at:
             at = None if state.point else state.at
             target = RecoveryTarget(source.server, at, state.point, order.keys, source.database_name)
-            origins.append(read_recovered(job, target, restore.flags, folder, control, partial(dump, target)))
+            read = partial(dump, target)
+            on_unpack = partial(report_cost, target)
+            origins.append(read_recovered(job, target, restore.flags, folder, control, read, on_unpack))
     return origins
 
 
@@ -129,7 +144,6 @@ class SourceReader:
         """Compare the target with a backup or a time."""
         with self._reading():
             opened = self._open(origin)
-            self._history.source = opened.dump.identifiers
             with self._lock.session_group.query_limits():
                 session, monetary = self._lock.require_target_session(), opened.loader.plan.formats.monetary
                 plan = plan_repair(session, opened.dump, self._selection, map_columns, monetary)
@@ -153,7 +167,6 @@ class SourceReader:
         """Compare two states with each other. Without `end`, the later one is the live database."""
         with self._reading():
             earlier = self._open(start)
-            self._history.source = earlier.dump.identifiers
             later = self._open(end) if end else None
             with self._lock.session_group.query_limits():
                 session = self._lock.require_target_session()

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple
 
 from pgbr.postgres.wal import control_records as control
 from pgbr.postgres.wal.walker import Batch, parsing
@@ -22,10 +21,10 @@ LOGGED_AHEAD = 32  # nextval() logs a position that is this many numbers beyond 
 
 @dataclass
 class Start:
-    """A position from which a sequence went on. `following` is the value of its next record, if any.
+    """A position from which a sequence went on. Its next record, if any, has the value `following`.
 
     `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
-    The first record of a file `may_be_nextval`, because there is no earlier one to compare it with.
+    It `may_be_set` unless it is known to be above the file's previous record, and that was in use.
     `was_open` says that its transaction was still open at the time `since` of `starts_since`.
     `highest_before` is the highest value of the file's earlier records, if any were read.
     """
@@ -33,10 +32,15 @@ class Start:
     value: int
     is_called: bool
     following: int | None = None
+    following_lsn: int | None = None
     next_commit_at: datetime | None = None
-    may_be_nextval: bool = False
+    may_be_set: bool = True
     was_open: bool = False
     highest_before: int | None = None
+
+    @property
+    def last_issued(self) -> int:
+        return self.value if self.is_called else self.value - 1
 
 
 def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[int, list[Start]]:
@@ -48,9 +52,10 @@ def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[
     positions = _Positions()
     for batch in batches:
         with parsing(batch):
-            for _, offset, length, xid, kind, file in batch.records:
+            for lsn, offset, length, xid, kind, file in batch.records:
                 if kind == SEQUENCE:
-                    positions.add(file, xid, Start(*ROW.unpack_from(batch.data, offset + length - ROW.size)))
+                    position = Start(*ROW.unpack_from(batch.data, offset + length - ROW.size))
+                    positions.add(file, xid, lsn, position)
                 elif kind in control.ENDINGS and (positions.undated or not positions.is_reached):
                     ending = control.read_ending(batch.data[offset : offset + length], xid, kind, major)
                     if kind in control.COMMITS and ending.time > since:
@@ -60,47 +65,40 @@ def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[
     return positions.starts
 
 
-class _Step(NamedTuple):
-    """A record with which an open transaction may have set a sequence back."""
-
-    file: int
-    position: Start
-    may_be_nextval: bool
-
-
 class _Positions:
     def __init__(self) -> None:
         self.starts: dict[int, list[Start]] = {}
         self.is_reached = False
         self.undated: list[Start] = []
         self._latest: dict[int, Start] = {}
-        self._set_back: dict[int, list[_Step]] = {}  # by open transaction
-        self._without_xid: dict[int, _Step] = {}  # by file
+        self._set_back: dict[int, list[tuple[int, Start]]] = {}  # by open transaction, each with its file
+        self._without_xid: dict[int, Start] = {}  # by file
 
-    def add(self, file: int, xid: int, position: Start) -> None:
+    def add(self, file: int, xid: int, lsn: int, position: Start) -> None:
         previous = self._latest.get(file)
         self._latest[file] = position
         self.undated.append(position)
-        is_set_back = not position.is_called
         if previous:
             previous.following = position.value
+            previous.following_lsn = lsn
             position.highest_before = max(previous.value, previous.highest_before or previous.value)
-            is_set_back |= position.value <= previous.value
+            is_rise = previous.is_called and position.is_called and position.value > previous.value
+            position.may_be_set = not is_rise
         if not (self.is_reached and previous):
             self.starts[file] = [position]
-        elif is_set_back or not previous.is_called:
+        elif position.may_be_set:
             self.starts[file].append(position)
         if not self.is_reached:
-            is_step = is_set_back or not previous
-            self._assign(file, xid, _Step(file, position, not is_set_back) if is_step else None)
+            self._assign(file, xid, position)
 
-    def _assign(self, file: int, xid: int, step: _Step | None) -> None:
+    def _assign(self, file: int, xid: int, position: Start) -> None:
         """In a savepoint that has not written yet, a record has no XID. It then gets that of the next one."""
         earlier = self._without_xid.pop(file, None)
-        if xid and (steps := [one for one in (earlier, step) if one]):
-            self._set_back.setdefault(xid, []).extend(steps)
-        elif step:
-            self._without_xid[file] = step
+        if xid:
+            found = [(file, one) for one in (earlier, position) if one and one.may_be_set]
+            self._set_back.setdefault(xid, []).extend(found)
+        elif position.may_be_set:
+            self._without_xid[file] = position
 
     def forget(self, xids: list[int], *, is_commit: bool) -> None:
         for xid in xids:
@@ -110,9 +108,8 @@ class _Positions:
 
     def commit(self, time: datetime) -> None:
         self.is_reached = True
-        for steps in self._set_back.values():
-            for file, logged, may_be_nextval in steps:
-                position = replace(logged, may_be_nextval=True) if may_be_nextval else logged
+        for found in self._set_back.values():
+            for file, position in found:
                 position.was_open = True
                 self.starts[file].append(position)
                 self.undated.append(position)

@@ -3,7 +3,7 @@
 import pytest
 
 from jobs.pitr.recovery.latest import wait_until_stored
-from jobs.repair import key_evidence
+from jobs.repair.keys import sequence_log
 
 
 @pytest.fixture(autouse=True)
@@ -14,4 +14,4 @@ def wal_counts_as_stored(monkeypatch):
         wait_until_stored(server, is_running=is_running)
         return True
 
-    monkeypatch.setattr(key_evidence, "wait_until_stored", wait)
+    monkeypatch.setattr(sequence_log, "wait_until_stored", wait)

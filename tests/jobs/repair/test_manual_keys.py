@@ -2,8 +2,8 @@
 
 import pytest
 
-from jobs.repair import key_evidence
 from jobs.repair.key_evidence import KeyEvidence
+from jobs.repair.keys import sequence_log
 from jobs.repair.keys.old_keys import OldKeys
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
@@ -91,7 +91,7 @@ def test_sequence_that_was_set_back_passes_only_the_keys_that_it_had_issued(repa
 def test_sequence_stays_clear_of_manual_keys_if_the_wal_lacks_its_earlier_position(
     repairs, monkeypatch, deleted, following
 ):
-    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)
+    monkeypatch.setattr(sequence_log, "EARLIER_WAL_BYTES", 0)
     shop = repairs.start(SITE + "DELETE FROM users WHERE id BETWEEN 6 AND 59;" + manual(1000, 1005))
     if following == 6:
         shop.run("DELETE FROM users WHERE id BETWEEN 6 AND 100")
@@ -178,7 +178,7 @@ def test_post_does_not_pass_to_the_user_who_got_an_imported_key(repairs, kind, o
 
 
 def test_imported_key_is_in_doubt_if_the_sequence_was_idle(repairs, monkeypatch):
-    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)
+    monkeypatch.setattr(sequence_log, "EARLIER_WAL_BYTES", 0)
     shop = repairs.start(IMPORTED)
     mistake = shop.commit("DELETE FROM posts")
     shop.run(f"{DELETE_ANN}; {STRANGER}")
@@ -213,7 +213,7 @@ def test_posts_of_the_newest_users_return_without_reading_the_users(repairs, mon
 
 
 def test_harmless_setval_casts_no_doubt_on_the_newest_users(repairs, monkeypatch):
-    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)  # The setval is then the first record.
+    monkeypatch.setattr(sequence_log, "EARLIER_WAL_BYTES", 0)  # The setval is then the first record.
     shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100)")
     mistake = shop.commit("DELETE FROM posts")
     shop.run(SET_BACK)
@@ -227,13 +227,13 @@ def test_sign_up_during_the_job_is_not_taken_for_a_manual_key(repairs, monkeypat
     shop.run(SITE + "INSERT INTO posts VALUES ('a', 100)")
     mistake = shop.commit("DELETE FROM posts")
     shop.run("UPDATE users SET name = 'renamed'")
-    numbers_of = OldKeys.numbers_of
+    numbers = OldKeys.numbers
 
     def with_sign_up(*arguments):
         shop.run(STRANGER)
-        return numbers_of(*arguments)
+        return numbers(*arguments)
 
-    monkeypatch.setattr(OldKeys, "numbers_of", with_sign_up)
+    monkeypatch.setattr(OldKeys, "numbers", with_sign_up)
     repairs.repair(*each(mistake))
     assert shop.run(AUTHORS) == ["a: renamed"]
     assert shop.run(COUNT)[0] > 100

@@ -3,8 +3,8 @@
 import pytest
 
 from jobs import services
-from jobs.repair import key_evidence
 from jobs.repair.key_evidence import KeyEvidence
+from jobs.repair.keys import sequence_log
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import base_backups
 from tests.jobs.pitr.recovering import complete_queued
@@ -203,7 +203,7 @@ def test_restart_after_a_period_does_not_turn_its_updates_into_deletions(repairs
 
 @pytest.mark.parametrize("kind", ["time", "transaction"])
 def test_setval_is_noticed_although_the_next_transaction_used_the_sequence_too(repairs, monkeypatch, kind):
-    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)  # The setval is then the first record.
+    monkeypatch.setattr(sequence_log, "EARLIER_WAL_BYTES", 0)  # The setval is then the first record.
     shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 99), ('b', 100)")
     start = shop.store()
     mistake = shop.commit(f"DELETE FROM posts; DELETE FROM users WHERE id = 100; {SET_BACK}; {STRANGER}")
@@ -213,7 +213,7 @@ def test_setval_is_noticed_although_the_next_transaction_used_the_sequence_too(r
 
 
 def test_many_inserts_of_a_mistake_cast_no_doubt_on_keys(repairs, monkeypatch):
-    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)  # The first record is then the mistake's.
+    monkeypatch.setattr(sequence_log, "EARLIER_WAL_BYTES", 0)  # The first record is then the mistake's.
     shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100)")
     shop.store()
     mistake = shop.commit(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobs.repair import key_evidence
+from jobs.repair.keys import sequence_log
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
@@ -17,7 +17,7 @@ DELETE = "DELETE FROM posts; DELETE FROM users WHERE id = 100"
 @pytest.fixture
 def idle_sequence(monkeypatch):
     """Start the search after the sequence's last use, as on a server that has written much since."""
-    monkeypatch.setattr(key_evidence, "EARLIER_WAL_BYTES", 0)
+    monkeypatch.setattr(sequence_log, "EARLIER_WAL_BYTES", 0)
 
 
 def test_stranger_gets_no_post_if_the_commit_is_in_a_later_segment(repairs):

@@ -9,6 +9,7 @@ import pytest
 from jobs.pitr.recovery import replay
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.repair import key_evidence
+from jobs.repair.keys import sequence_log
 from jobs.repair.sources.from_transaction import logged_rows
 from jobs.repair.sources.from_transaction.without_replay import printing, reading
 from jobs.restore.target_server.names import temporary_database_name
@@ -383,7 +384,7 @@ def reuse_the_users_keys(shop):
 
 def test_a_sequence_that_went_back_beyond_the_searched_wal_gives_no_row_to_a_stranger(repairs, monkeypatch):
     shop, mistake = lose_the_first_users_card(repairs)
-    monkeypatch.setattr(key_evidence, "MAX_WAL_BYTES", 0)
+    monkeypatch.setattr(sequence_log, "MAX_WAL_BYTES", 0)
     reuse_the_users_keys(shop)
     repairs.repair(*each(mistake), "--skip-conflicts")
     assert shop.run("TABLE cards") == []
@@ -393,14 +394,14 @@ def test_a_sequence_that_went_back_long_after_the_preview_gives_no_row_to_a_stra
     shop, mistake = lose_the_first_users_card(repairs)
     preview = repairs.repair(*each(mistake), "--preview")
     assert not preview.repair["replay_notice"]
-    monkeypatch.setattr(key_evidence, "MAX_WAL_BYTES", 0)
+    monkeypatch.setattr(sequence_log, "MAX_WAL_BYTES", 0)
     reuse_the_users_keys(shop)
     repairs.repair("--apply", preview.id, "--skip-conflicts")
     assert shop.run("TABLE cards") == []
 
 
 def test_a_sequence_that_went_back_in_unstored_wal_gives_no_row_to_a_stranger(repairs, monkeypatch):
-    monkeypatch.setattr(key_evidence, "wait_until_stored", wait_until_stored)
+    monkeypatch.setattr(sequence_log, "wait_until_stored", wait_until_stored)
     shop, mistake = lose_the_first_users_card(repairs)
     repairs.enqueue(*each(mistake), "--skip-conflicts")
     reuse_the_users_keys(shop)

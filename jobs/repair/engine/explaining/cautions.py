@@ -7,6 +7,7 @@ from itertools import permutations
 
 from jobs.repair.engine.explaining import edited_keys
 from jobs.repair.engine.keys import reused_keys
+from jobs.repair.engine.model.changes import Changes, describe_reasons
 from jobs.repair.engine.model.report import Conflict, Group, RepairReport, TableReport
 from jobs.repair.engine.planning import counters, staying
 from jobs.repair.engine.planning.policy import Policy
@@ -29,9 +30,8 @@ MIGRATION_TABLES = frozenset({
     "migrations", "schema_migrations", "SequelizeMeta",
 })  # fmt: skip
 REISSUED = (
-    "Some keys may have been issued again, because the database was replaced, a table was emptied, or a "
-    "sequence was set back or reached imported keys. The old rows with those keys are conflicts, and so are "
-    "their children. To keep them, download the skipped rows and insert them under new keys. Use "
+    "Some keys may have been issued again, because {}. The old rows with those keys are conflicts, and so "
+    "are their children. To keep them, download the skipped rows and insert them under new keys. Use "
     "`--trust-keys` only if each key still belongs to the same row."
 )
 DOUBTED = (
@@ -44,14 +44,13 @@ WHERE attrelid = ANY (%s::oid[]) AND NOT attisdropped GROUP BY 1"""
 
 
 def plan_cautions(
-    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
+    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy, changes: Changes
 ) -> Iterator[str]:
     """Yield the warnings about the finished plans."""
     yield from mixed_cautions(report.conflicts)
-    if any(staged.strangers for staged in tables) and any(
-        "trust_keys" in one.choices for one in report.conflicts
-    ):
-        yield REISSUED
+    has_key_conflicts = any("trust_keys" in conflict.choices for conflict in report.conflicts)
+    if has_key_conflicts and any(staged.strangers for staged in tables):
+        yield REISSUED.format(describe_reasons(changes.reissued))
     if report.doubted:
         yield DOUBTED.format(format_names(report.doubted))
     yield from counters.unrelated_warnings(tables, report)

@@ -1,6 +1,6 @@
 """Tell an edited row from a stranger, which is another row that was given its key again.
 
-`jobs.repair.keys.key_history` decides which keys may have been issued again. For the source's rows with those
+`jobs.repair.keys.verdict` decides which keys may have been issued again. For the source's rows with those
 keys, a file has the key's number and some digests: one of the whole row, and one of each group of columns
 that identifies a row. A live row is the same row if it shares one of them.
 """
@@ -18,7 +18,7 @@ from jobs.repair.engine.model.changes import PARTS, Changes, ReissuedKeys, rows_
 from jobs.repair.engine.staging.staged import COPY_BYTES, Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Description, Reference, as_text, qualified, same_text
-from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
+from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, named_parents, numbered_key
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
@@ -31,12 +31,6 @@ MAX_ROWS_READ = 10_000
 MAX_WHOLE_BYTES = 8 * 2**20  # Of a larger file of digests, only those that the changes need are loaded.
 MAX_NUMBERS = 1_000_000  # They take about 80 MB of the worker's memory.
 NUMBER = re.compile(rb"0*([0-9]{1,30})")  # 42 in INV-0042
-NAMED_PARENTS = f"""
-SELECT t.oid::bigint, attname::text FROM pg_class c JOIN pg_class t USING (relnamespace)
-JOIN pg_attribute ON attrelid = c.oid AND atttypid = ANY ('{{int2, int4, int8}}'::regtype[])
-WHERE c.oid = %s AND t.oid <> c.oid AND t.relkind IN ('r', 'p')
-AND has_table_privilege(t.oid, 'SELECT') AND NOT row_security_active(t.oid) AND {catalog.REFERS_BY_NAME}
-"""
 
 
 def identifying_columns(
@@ -130,7 +124,8 @@ def _load_condition(
     condition = f"{number} > {reissued.after}"
     if not reissued.was_truncated and session.execute(sequences.INCREMENT, key.sequence).rowcount:
         sequence = ".".join(map(quote_identifier, key.sequence))
-        condition += f" AND {number} <= (SELECT last_value - (NOT is_called)::int FROM {sequence})"
+        position = f"SELECT last_value - (NOT is_called)::int FROM {sequence}"
+        condition += f" AND {number} <= greatest({reissued.reached}, ({position}))"
     if not reissued.groups:
         return condition
     known = f"pg_temp.pgbr_digests_{reissued.oid}"
@@ -204,11 +199,6 @@ def mark_strangers(session: Session, staged: Staged) -> None:
         SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
         AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
-
-
-def named_parents(session: Session, oid: int) -> list[tuple[int, str]]:
-    """Return the OIDs of the tables that a column refers to only by its name, each with that column."""
-    return session.execute(NAMED_PARENTS, [oid]).fetchall()
 
 
 def _mark_by_number(session: Session, staged: Staged, other: Description) -> None:

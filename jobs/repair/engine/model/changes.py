@@ -21,6 +21,7 @@ old rows of an emptied table that a condition left out.
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -123,14 +124,17 @@ class Identifiers:
 class ReissuedKeys:
     """The keys of the live table `oid` whose numbers come `after` a position may name other rows now.
 
-    Unless the table `was_truncated`, that holds only up to the sequence's present position. With `groups`,
-    there is a file of digests, as `jobs.repair.engine.keys.strangers` describes.
+    Unless the table `was_truncated`, that holds only up to the sequence's present position, or up to one that
+    it had `reached`. With `groups`, there is a file of digests, as `jobs.repair.engine.keys.strangers`
+    describes. The default `reason` is for previews up to 1.4.0, which stored none.
     """
 
     oid: int
     after: int
     was_truncated: bool
     groups: list[list[int]] = field(default_factory=list)
+    reached: int = 0
+    reason: str = "a table was emptied or restored, or its sequence went back or reached imported keys"
 
     def path(self, folder: Path) -> Path:
         return folder / f"{self.oid}.digests"
@@ -144,7 +148,7 @@ class Changes:
     `key_sequences`). In the `emptied` tables, new rows may have taken old keys (see `reused_keys`).
     `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
     values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
-    For each of the `sequences` whose position is only a lower bound, `estimated` has its live position at the
+    For each of the `sequences` whose position is unknown, `estimated` has its live position at the
     time when the rows were read. `issued` has the highest number that a sequence had passed, if that is
     known. Each job finds it again, so it is not loaded.
     """
@@ -199,6 +203,10 @@ class Changes:
             nearby=Nearby.from_dict(values.get("nearby", {})),
             lacks_key_evidence=values.get("lacks_key_evidence", "source" not in values),
         )
+
+
+def describe_reasons(reissued: Iterable[ReissuedKeys]) -> str:
+    return ", and ".join(sorted({keys.reason for keys in reissued}))
 
 
 def _positions(stored: list[dict[str, Any]]) -> list[SequencePosition]:

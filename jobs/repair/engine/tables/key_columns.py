@@ -6,7 +6,16 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from jobs.repair.engine.tables.catalog import Description, restricted_tables
+from jobs.repair.engine.tables.catalog import (
+    REFERS_BY_NAME,
+    Description,
+    End,
+    Reference,
+    describe,
+    restricted_tables,
+)
+from jobs.repair.engine.tables.column_types import is_number
+from jobs.restore.tables import queries
 from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from pgbr.postgres.client.connection.session import Session
@@ -39,8 +48,14 @@ IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
 COLUMNS = f"""
 SELECT n.nspname::text, s.relname::text, a.attname::text, bool_or({IS_PLAIN}),
     COALESCE(max(pg_get_expr(d.adbin, d.adrelid)), ''), s.oid::bigint, s.relfilenode::bigint, seqincrement,
-    seqcache, seqmax
-{COLUMN_SEQUENCES} GROUP BY 1, 2, 3, 6, 7, 8, 9, 10 ORDER BY 6
+    seqcache, seqmax, s.relpersistence = 'p'
+{COLUMN_SEQUENCES} GROUP BY 1, 2, 3, 6, 7, 8, 9, 10, 11 ORDER BY 6
+"""
+NAMED_PARENTS = f"""
+SELECT t.oid::bigint, attname::text FROM pg_class c JOIN pg_class t USING (relnamespace)
+JOIN pg_attribute ON attrelid = c.oid AND atttypid = ANY ('{{int2, int4, int8}}'::regtype[])
+WHERE c.oid = %s AND t.oid <> c.oid AND t.relkind IN ('r', 'p')
+AND has_table_privilege(t.oid, 'SELECT') AND NOT row_security_active(t.oid) AND {REFERS_BY_NAME}
 """
 
 
@@ -59,6 +74,7 @@ class SequenceColumn(NamedTuple):
     increment: int
     cache: int
     maximum: int
+    is_logged: bool
 
     @property
     def margin(self) -> int:
@@ -100,6 +116,29 @@ def numbered_key(session: Session, live: Description) -> SequenceColumn | None:
         if column.name in live.key and column.increment > 0:
             return column
     return None
+
+
+def named_parents(session: Session, oid: int) -> list[tuple[int, str]]:
+    """Return the OIDs of the tables that a column refers to only by its name, each with that column."""
+    return session.execute(NAMED_PARENTS, [oid]).fetchall()
+
+
+def named_references(session: Session, child: Description) -> list[Reference]:
+    """Return the foreign keys that columns such as user_id would have, to the IDs of their tables."""
+    found = []
+    for oid, name in named_parents(session, child.table.oid):
+        for table in queries.tables_by_oid(session, [oid]):
+            parent = describe(session, table)
+            numbered = numbered_key(session, parent)
+            key = [numbered.name] if numbered else parent.key
+            numbers = [column.name for column in parent.columns if is_number(column.base_type)]
+            if len(key) == 1 and key[0] in numbers:
+                found.append(Reference(name, ["="], [""], _end(child, [name]), _end(parent, key)))
+    return found
+
+
+def _end(table: Description, columns: list[str]) -> End:
+    return End(table.table.oid, table.name, table.source, "true", columns)
 
 
 def identifies_rows(session: Session, live: Description, name: str) -> bool:

@@ -22,8 +22,9 @@ from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import column_list
 from jobs.repair.engine.tables.errors import without_values
-from jobs.repair.engine.tables.key_columns import SequenceColumn, numbered_key, sequence_columns
-from jobs.repair.keys.key_history import KeyHistory, lost_most_rows, went_back
+from jobs.repair.engine.tables.key_columns import SequenceColumn, numbered_key
+from jobs.repair.keys.key_history import KeyHistory, is_issued, position_in, reissued_keys
+from jobs.repair.keys.verdict import NO_LIMIT, judge, lost_most_rows
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.row_filter import RowFilter
 from jobs.repair.selections.staged_rows import StagedRows, not_unique, temporary_name
@@ -36,7 +37,6 @@ from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.repair.sources.from_backup.referring import add_referring
 from jobs.repair.sources.from_backup.sieve import INTEGERS, ONE_SPELLING, Sieve, columns_of_types
 from jobs.repair.sources.lines import has_repeated_line
-from jobs.restore.tables import sequences
 from jobs.runtime.control import JobControl
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
@@ -75,7 +75,7 @@ def compare(
         live_table.encoding(session),
         plan.dump.sequences(),
         list(plan.warnings),
-        source=history.source,
+        source=plan.dump.identifiers,
     )
     folder.mkdir()
     return _Run(session, plan, reader, changes, history, control).compare()
@@ -155,43 +155,39 @@ class _TableComparer:
         self.index = index
         self.counts = Counts()
         self.samples: list[Sample] = []
-        self.highest_keys = temporary_name()  # a table with each batch's highest key from each sequence
+        self.highest_keys = temporary_name()  # a table with each batch's highest key that is not manual
         self.doubts: list[str] = []  # from the batch with the most `pairs`
         self.pairs = 0
-        columns = sequence_columns(self.session, self.live.table.oid)
-        self.numbered = [column for column in columns if column.name in self.live.key]
+        self.key = numbered_key(self.session, self.live)
+        self.position = position_in(self.changes.sequences, self.key) if self.key else None
 
     def compare(self) -> None:
         session = self.session
-        history = self.run.history
-        positions = self.changes.sequences
         added = None if self.plan.restores_columns else AddedRows(session, self.live, self.plan.dump)
         self._read(added)
         if self.plan.narrowings and not (self.counts.missing or self.counts.matched):
             self.warnings.append(f"No row of {self.live.name} in the source matches `--where`.")
-        set_back = went_back(positions, sequences.current_positions(session, positions))
         with self._reading_live():
-            was_reset = history.was_reset(
-                session,
-                self.live,
-                self.table.parts,
-                self.highest_keys,
-                set_back,
-                only_ids=self.plan.restores_columns,
+            facts = self.run.history.facts_with_source(
+                session, self.live, self.changes, self.highest_keys, self.table.parts
             )
-            reissued = history.reissued(session, self.live, positions, self.highest_keys)
-        is_stranger = self._record_reissued(reissued) if reissued else ""
+        verdict = judge(replace(facts, restores_columns=self.plan.restores_columns))
+        is_stranger = ""
+        if self.key and (reissued := reissued_keys(self.live, verdict)):
+            is_stranger = self._record_reissued(self.key, reissued)
         if added is None:
-            self._finish_changed_values(was_reset=was_reset)
+            self._finish_changed_values(was_reset=verdict.is_reset)
         else:
-            self._add_rows_with_taken_keys(is_stranger, was_reset=was_reset)
+            self._add_rows_with_taken_keys(is_stranger, was_reset=verdict.is_reset)
             self._finish_missing_rows(added)
 
     def _read(self, added: AddedRows | None) -> None:
         """Write the missing rows or the changed values, and collect what the later steps need."""
         table = self.table
         path = self.changes.folder / "keys"
-        sieve = Sieve(highest=[column.name for column in self.numbered])
+        sieve = Sieve()
+        if self.key and self.position is not None:
+            sieve.highest[self.key.name] = self.position if self.key.is_plain else NO_LIMIT
         needed = self._needed_values(added)
         with path.open("wb") as keys, self.run.reader.read(table, sieve) as batches:
             for batch in batches:
@@ -211,7 +207,7 @@ class _TableComparer:
     def _needed_values(self, added: AddedRows | None) -> dict[str, set[bytes]]:
         """Return the values for a `Sieve` that passes all rows that `_read` needs, or {} if there is none."""
         integers = columns_of_types(self.table, INTEGERS)
-        if self.run.checks_values_in(self.table) or any(one.name not in integers for one in self.numbered):
+        if self.run.checks_values_in(self.table) or (self.key and self.key.name not in integers):
             return {}
         usable = columns_of_types(self.table, ONE_SPELLING)
         values = {}
@@ -244,17 +240,15 @@ class _TableComparer:
                 self.doubts = warnings
 
     def _remember_highest_keys(self, batch: StagedRows) -> None:
-        keys = f"SELECT {column_list(self.live.key)} FROM {batch.typed(self.table)} AS old"
-        for column in self.numbered:
+        if self.key:
+            keys = f"SELECT {column_list(self.live.key)} FROM {batch.typed(self.table)} AS l"
             self._run(f"""
                 CREATE TEMPORARY TABLE IF NOT EXISTS {self.highest_keys} AS {keys} WITH NO DATA;
-                INSERT INTO {self.highest_keys} {keys}
-                ORDER BY {column.number("old")} DESC NULLS LAST LIMIT 1""")
+                INSERT INTO {self.highest_keys} {keys} WHERE {is_issued(self.key, self.position)}
+                ORDER BY {self.key.number("l")} DESC NULLS LAST LIMIT 1""")
 
-    def _record_reissued(self, reissued: ReissuedKeys) -> str:
+    def _record_reissued(self, key: SequenceColumn, reissued: ReissuedKeys) -> str:
         """Record the keys that were issued again, and return the condition that `live` is a stranger."""
-        key = numbered_key(self.session, self.live)
-        assert key is not None  # noqa: S101  # Only such a key is issued.
         is_stranger = f"{key.number('old')} > {reissued.after}"
         path = reissued.path(self.changes.folder)
         try:

@@ -24,13 +24,13 @@ def columns_of_types(table: ComparedTable, types: frozenset[str]) -> list[str]:
 
 @dataclass
 class Sieve:
-    """Passes the lines with one of a column's `values`, or the greatest integer of a column in `highest`.
+    """Passes the lines with one of a column's `values`, or with a column's `highest` integer up to a limit.
 
     Without any `values`, it passes all lines.
     """
 
     values: dict[str, set[bytes]] = field(default_factory=dict, repr=False)
-    highest: list[str] = field(default_factory=list)
+    highest: dict[str, int] = field(default_factory=dict)
     _rest: list[bytes] = field(default_factory=list, repr=False)  # the pieces of an incomplete line
 
     def sift(self, columns: Sequence[str], piece: bytes) -> bytes:
@@ -51,6 +51,7 @@ class Sieve:
             if wanted:
                 passed.update(at for at, text in enumerate(texts) if text in wanted)
             if name in self.highest:
-                numbers = [text for text in texts if text != NULL]
-                passed.add(texts.index(max(numbers, key=int, default=NULL)))
+                numbers = [text for text in texts if text != NULL and int(text) <= self.highest[name]]
+                if numbers:
+                    passed.add(texts.index(max(numbers, key=int)))
         return b"".join(lines[at] + b"\n" for at in sorted(passed))

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from jobs.repair.engine.keys import strangers
 from jobs.repair.engine.keys.reused_keys import can_be_reused, doubts
-from jobs.repair.engine.model.changes import Changes, ReissuedKeys, rows_file
+from jobs.repair.engine.model.changes import Changes, rows_file
 from jobs.repair.engine.planning import staying
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import as_text, qualified, same_text
 from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.engine.tables.key_columns import numbered_key
-from jobs.repair.keys.key_history import KeyHistory, lost_most_rows, went_back
+from jobs.repair.keys.key_history import KeyHistory
+from jobs.repair.keys.verdict import judge, lost_most_rows
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.narrowing import filtering_parents
 from jobs.repair.selections.row_filter import RowFilter
@@ -55,13 +56,12 @@ def compare_period(
     later_positions = (
         plan.later.sequences() if plan.later else sequences.current_positions(session, positions)
     )
-    set_back = went_back(positions, later_positions)
 
     loader = StateLoader(transaction, repair.tables, *states, folder, control)
     parents = filtering_parents([*repair.narrowings, *repair.new_narrowings])
     tables, warnings = [table.changes for table in repair.tables], list(repair.warnings)
     changes = Changes(
-        folder, tables, live_table.encoding(session), positions, warnings, source=history.source
+        folder, tables, live_table.encoding(session), positions, warnings, source=repair.dump.identifiers
     )
     where.explain_times(changes.notes, warnings)
     where_new.explain_times(changes.notes, warnings)
@@ -72,16 +72,13 @@ def compare_period(
         with without_values(f"Comparing {table.live.name}"):
             equal = loader.load(table, plan.later_parts[oid], whole=oid in parents)
             difference.pair(loader.old.name(table), loader.new.name(table))
-            was_reset = history.was_reset(
-                session, table.live, table.parts, old.typed(table), set_back, only_ids=repair.restores_columns
+            facts = history.facts_with_source(
+                session, table.live, changes, old.typed(table), table.parts, later_positions
             )
-            difference.check_keys(equal, plan.kinds, changes, was_reset=was_reset)
-            if (
-                set(plan.kinds) == {"deleted"}
-                and (reissued := history.reissued(session, table.live, positions, old.typed(table)))
-                and not history.went_back_after_period(session, table.live, positions)
-            ):
-                difference.split_strangers(reissued)
+            verdict = judge(replace(facts, restores_columns=repair.restores_columns))
+            difference.check_keys(equal, plan.kinds, changes, was_reset=verdict.is_reset)
+            if verdict.doubt and set(plan.kinds) == {"deleted"}:
+                difference.split_strangers(verdict.doubt.after)
     old.require_unique()
     new.require_unique()
 
@@ -176,13 +173,13 @@ class _Difference:
         if was_reset or not replaces_rows or not unchanged:
             changes.emptied.append(self.table.changes.key)
 
-    def split_strangers(self, reissued: ReissuedKeys) -> None:
+    def split_strangers(self, after: int) -> None:
         """Count an old row as deleted if another has its key, so that it is reported as a conflict."""
         key = numbered_key(self.session, self.live)
         assert key is not None  # noqa: S101  # Only such a key is issued.
         groups = strangers.identifying_columns(self.session, self.live, key, self.old, list(self.table.types))
         old, new = (strangers.digests(self.live, groups, alias) for alias in ("o", "n"))
-        self._split_updates(f"{key.number('o')} > {reissued.after} AND NOT {old} && {new}")
+        self._split_updates(f"{key.number('o')} > {after} AND NOT {old} && {new}")
 
     def _split_updates(self, condition: str = "true") -> None:
         """Turn each update from o to n that meets the condition into a delete and an insert."""

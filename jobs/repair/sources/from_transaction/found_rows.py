@@ -8,9 +8,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from jobs.repair.engine.keys.strangers import named_parents
 from jobs.repair.engine.model.changes import PARTS, Changes, Part, TableChanges, rows_file
-from jobs.repair.engine.tables.key_columns import COLUMN_SEQUENCES, IS_PLAIN
+from jobs.repair.engine.tables.key_columns import COLUMN_SEQUENCES, IS_PLAIN, named_parents
 from jobs.repair.sources.from_transaction import refusals
 from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session

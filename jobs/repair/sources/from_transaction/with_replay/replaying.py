@@ -16,7 +16,7 @@ from jobs.pitr.recovery.partial_recovery import Part, from_part
 from jobs.pitr.recovery.reading import with_extensions
 from jobs.pitr.recovery.replay import Progress, Recovered
 from jobs.pitr.recovery.skipped_relations import Wanted
-from jobs.pitr.recovery.target import Route
+from jobs.pitr.recovery.target import Route, describe_cost
 from jobs.pitr.recovery.temporary_server import TemporaryServer, explain_failure
 from jobs.pitr.recovery.unpack import PIECE_BYTES, require_space
 from jobs.repair.engine.model.changes import SIDES, Side
@@ -29,7 +29,6 @@ from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.servers.postmaster import terminate_server
 from pgbr.postgres.wal.target import Stop
-from pgbr.util.text import format_bytes
 
 
 @dataclass(frozen=True)
@@ -55,19 +54,7 @@ class Replay:
         """Return a sentence with an estimate, given what one recovery unpacks."""
         selected = self.selected
         routes = list(selected.routes.values()) if selected.is_several else [selected.routes["old"]]
-        downloaded = 0.0
-        wal_bytes = 0
-        for route in routes:
-            share = min(unpacked_bytes / max(route.plan.base.data_bytes, 1), 1)
-            downloaded += share * sum(copies[0].size for copies in route.lineage)
-            for file in route.plan.files:
-                if file.end_lsn > route.first_lsn:
-                    downloaded += file.size
-                    wal_bytes += file.end_lsn - file.start_lsn
-        return (
-            f"The replay downloads about {format_bytes(round(downloaded))}, unpacks "
-            f"{format_bytes(unpacked_bytes * len(routes))} and applies {format_bytes(wal_bytes)} of WAL."
-        )
+        return describe_cost(routes, unpacked_bytes)
 
     def _read_one(self, part: Part | None) -> RowReader:
         reader = RowReader(self.selected)

@@ -27,8 +27,7 @@ def _require_none(names: Collection[str]) -> None:
 class EarlierWal:
     """Must be given the batches from a checkpoint on.
 
-    By a sequence's file, `positions` has its last one before the commit, and `next_records` has the LSN and
-    the value of its first record after it.
+    By a sequence's file, `positions` has its last one before the commit.
 
     Comparing IDs would not prove that the `definers` committed first, because a transaction with an older ID
     can commit later. Either its commit must be seen, or a record of when it was no longer running.
@@ -36,7 +35,6 @@ class EarlierWal:
 
     def __init__(self, definers: Mapping[int, str], commit_lsn: int, major: int) -> None:
         self.positions: dict[int, Start] = {}
-        self.next_records: dict[int, tuple[int, int]] = {}
         self._unproven = dict(definers)
         self._commit_lsn = commit_lsn
         self._major = major
@@ -44,23 +42,17 @@ class EarlierWal:
     def read(self, batch: Batch) -> None:
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
-                if kind not in KINDS:
+                if kind not in KINDS or lsn >= self._commit_lsn:
                     continue
                 record = batch.data[start : start + length]
                 if kind == SEQUENCE:
-                    self._note_position(lsn, file, Start(*ROW.unpack_from(record, -ROW.size)))
-                elif self._unproven and lsn < self._commit_lsn:
+                    self.positions[file] = Start(*ROW.unpack_from(record, -ROW.size))
+                elif self._unproven:
                     for ended in self._ended(record, xid, kind):
                         self._unproven.pop(ended, None)
 
     def require_older_definitions(self) -> None:
         _require_none(self._unproven.values())
-
-    def _note_position(self, lsn: int, file: int, position: Start) -> None:
-        if lsn < self._commit_lsn:
-            self.positions[file] = position
-        else:
-            self.next_records.setdefault(file, (lsn, position.value))
 
     def _ended(self, record: bytes, xid: int, kind: int) -> list[int]:
         if kind in records.COMMITS:

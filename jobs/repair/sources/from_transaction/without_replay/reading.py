@@ -138,7 +138,7 @@ class _Reader:
         self.progress.begin("decoding rows")
         self._print(found, types)
         database_oid = definitions.catalog.database_oid
-        add_positions(found, definitions.sequences, earlier, database_oid, self.session)
+        add_positions(found, definitions.sequences, earlier, database_oid)
         return found
 
     def _create_types(self) -> dict[Leaf, RowType]:
