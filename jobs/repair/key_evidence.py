@@ -12,6 +12,7 @@ from tempfile import mkdtemp
 
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
+from jobs.pitr.servers import server_covering
 from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys, describe_reasons
 from jobs.repair.engine.staging.fit import live_tables
@@ -72,7 +73,7 @@ class KeyEvidence:
         )
         if self.log.is_backup:
             self.history.advised = control.retry_on_outage(self._advised_statements)
-        elif not order.policy.trust_keys:
+        if not order.policy.trust_keys:
             self._read_log(target)
         if isinstance(order.source, Period):
             _, self.history.period_end = order.source.span(order.database)
@@ -218,6 +219,9 @@ class KeyEvidence:
 
     def _read_log(self, target: Identifiers) -> None:
         server = self._start.server
+        backup = self._start.start.backup
+        if backup and backup.database_id == self._order.database.id:  # The time of a clone is unknown.
+            server = self._control.retry_on_outage(partial(server_covering, self._order.database))
         if server is None or target.server not in ("", server.system_identifier):
             return
         with read_only_transaction(self._lock.require_target_session()) as session:
@@ -225,7 +229,8 @@ class KeyEvidence:
                 return
         since, _ = self._start.span(self._order.database)
         self.log.read(server, since, target.database, self._order.keys, self._control)
-        if self.log.error and self._order.preview_id is None:  # A preview needs neither the WAL nor its key.
+        # A backup and a stored preview need neither the WAL nor its key.
+        if self.log.error and not (backup or self._order.preview_id):
             self._warnings.append(f"pgbr could not look for sequences that were set back. {self.log.error}")
 
 

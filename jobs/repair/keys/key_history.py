@@ -122,7 +122,7 @@ class KeyHistory:
         then = Range(now, now)
         source_key = None
         if position is not None and is_known:
-            source_key = position - log.margin(key)
+            source_key = log.lowest_position(key, position)
             then = Range(source_key, position)
 
         set_backs = log.set_backs(session, key, is_restored=is_replaced)

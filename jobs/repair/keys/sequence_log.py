@@ -51,9 +51,10 @@ class SetBack(NamedTuple):
 
 @dataclass
 class SequenceLog:
-    """The `starts` of the sequences by filenode. It is empty if the source `is_backup`.
+    """The `starts` of the sequences by filenode. `error` says why the reading failed, if it did.
 
-    It `is_complete` if it covers the time from the source until now. `error` says why the reading failed.
+    It `is_complete` if it covers the time from the source until now. That is not known if the source
+    `is_backup`, which can be older than the WAL.
     """
 
     is_backup: bool
@@ -64,7 +65,8 @@ class SequenceLog:
     def read(
         self, server: PitrServer, since: datetime, database_oid: int, keys: Sequence[str], control: JobControl
     ) -> None:
-        if wait_until_stored(server, is_running=False):  # A sequence may have been set back seconds ago.
+        is_stored = wait_until_stored(server, is_running=False)  # It may have a set-back from seconds ago.
+        if is_stored and not self.is_backup:
             self.is_complete = not WalGap.objects.filter(server=server, detected_at__gt=since).exists()
         batches = self._batches(server, since, keys, control)
         for file, starts in starts_since(batches, since, server.major or 0).items():
@@ -95,9 +97,15 @@ class SequenceLog:
                 self.is_complete = False
                 self.error = str(error)
 
-    def margin(self, key: SequenceColumn) -> int:
-        """Return how far the source's position may be ahead of the last number that was issued."""
-        return 0 if self.is_backup else key.margin
+    def lowest_position(self, key: SequenceColumn, source: int) -> int:
+        """Return how far the sequence had certainly come before the source, which has this position."""
+        if self.is_backup:
+            return source
+        lowest = source - key.margin
+        for start in self.starts.get(key.filenode, []):
+            if start.was_open and start.is_called and start.highest_before is None:
+                lowest = min(lowest, start.value)  # The inserts of an open transaction may have begun there.
+        return lowest
 
     def shows_creation(self, key: SequenceColumn) -> bool:
         """Return whether the log begins with the sequence's creation. Its OID names its first file."""
@@ -126,7 +134,7 @@ class SequenceLog:
 
     def ever_passed(self, key: SequenceColumn, source: int | None) -> int | None:
         """Return the highest number that the sequence is known to have passed, or None if it may be any."""
-        starts = self.starts.get(key.filenode, [])
+        starts = [] if self.is_backup else self.starts.get(key.filenode, [])
         was_altered = key.filenode != key.oid
         # An unused sequence may have been restarted. In the WAL, a renamed one looks unused too.
         if not source and (was_altered or any(start.next_commit_at for start in starts)):
@@ -144,7 +152,7 @@ class SequenceLog:
 
     def narrow(self, key: SequenceColumn, then: Range, now: int, *, is_known: bool) -> Range:
         """Return a closer range for the position in the source. Unless that `is_known`, `then` is a guess."""
-        if key.filenode not in self.starts:
+        if key.filenode not in self.starts or (self.is_backup and is_known):
             return then
         lowest, highest = then
         first = self.starts[key.filenode][0]

@@ -366,7 +366,7 @@ def test_a_user_who_signed_up_between_the_commits_is_no_stranger(repairs, users_
     shop.run(f"{SIGN_UPS.format('later', 50)}; INSERT INTO cards VALUES (50, 50)")
     second = shop.commit("DELETE FROM cards")
     job = repairs.repair(*each(first, second))
-    assert bool(job.repair["replay_notice"]) == (users_in_backup == 500)
+    assert job.repair["replay_notice"] is None
     assert shop.run("SELECT owner FROM cards ORDER BY 1") == [1, 50]
 
 
