@@ -202,6 +202,8 @@ class Case:
         if self.is_restarted and not self.trust_keys:
             next_key = tables.next_keys(self.session)["members"]
             task = replace(task, reissued=[row for row in self.first_members if int(row["id"]) < next_key])
+            if self.kind == DUMPS:
+                task = replace(task, in_later_backup=self.source.after["members"])
         for name, attempt in attempts.items():
             if name == "second undo":
                 if not skipped:

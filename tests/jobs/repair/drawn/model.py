@@ -129,7 +129,8 @@ class Task:
     `displaced` are the changes, selected or not, of old rows whose key another row may have taken.
     `restarted` are the tables whose sequence a reverted transaction restarted. `known` are the changes
     that the source has stored, before a selection narrowed them. `reissued` are the old members whose keys
-    a sequence has issued again after the mistake.
+    a sequence has issued again after the mistake. `in_later_backup` are the members at the end of a period
+    between two backups.
     """
 
     changes: list[Change]
@@ -137,6 +138,7 @@ class Task:
     restarted: Collection[str] = ()
     known: Collection[Change] = ()
     reissued: Collection[Row] = ()
+    in_later_backup: Collection[Row] = ()
     reverses: bool = False
 
 

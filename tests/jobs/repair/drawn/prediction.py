@@ -78,6 +78,7 @@ def predict(schema: Schema, task: Task, live: Snapshot) -> Prediction:
     for step in steps:
         if step.outcome == "updated" and step.live in strangers and step.live != step.change.new:
             step.conflict = "stranger"
+    _mark_changed_between_backups(steps, [row for row in strangers if row in task.in_later_backup])
     _mark_partly_back(schema, steps, live, _unselected_and_back(schema, task, live))
     for step in steps:
         if step.final and not step.conflict and not schema[step.change.table].check(step.final):
@@ -106,6 +107,19 @@ def _strangers(task: Task, live: Snapshot) -> list[Row]:
         return []
     old = {row["id"]: row for row in task.reissued}
     return [row for row in live["members"] if differ(row, old.get(row["id"], row), row)]
+
+
+def _mark_changed_between_backups(steps: list[Step], members: list[Row]) -> None:
+    """Mark the updates of `members`, which differ between two backups and whose keys were issued again.
+
+    The backups would be the same if such a member had been deleted, and another had got its key. A wallet has
+    its member's key, so it is in doubt too.
+    """
+    keys = {row["id"] for row in members}
+    for step in steps:
+        column = {"members": "id", "wallets": "member"}.get(step.change.table)
+        if column and step.outcome == "updated" and step.live[column] in keys:
+            step.conflict = "key may have been reused between the backups"
 
 
 def _one_at_a_time(table: Table, changes: list[Change], live: list[Row]) -> Iterator[Change]:
