@@ -21,7 +21,7 @@
 #   make soak         Check for memory growth at one backup per second (SECONDS=1800)
 #   make drills       Run drills of 100 valid backups across versions, formats and options (10 minutes)
 #   make recoveries   Recover 100 servers with drawn settings, and compare the binary values (10 minutes)
-#   make repairs      Revert 500 random mistakes, and compare them with a model (up to 30 minutes)
+#   make repairs      Revert 500 random mistakes, and compare them with a model (up to 40 minutes)
 #   make accidents    Repair realistic accidents under writes, and compare with a twin database (30 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
 #   make test-major   Run the set-ups, recoveries and reverts on one PostgreSQL version (MAJOR=19)
@@ -216,7 +216,7 @@ recoveries: setup-dev
 	RECOVERY_DRAWS=100 $(PY) -m pytest tests/jobs/pitr/test_drawn_recoveries.py -rx -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)
 
 repairs: setup-dev
-	REPAIR_DRAWS=500 AUDITED_BATCHES=30 BOTH_WAYS=30 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_both_ways.py tests/jobs/repair/test_drawn_reverts.py tests/jobs/repair/test_unlocked.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
+	REPAIR_DRAWS=500 KEY_DRAWS=300 AUDITED_BATCHES=30 BOTH_WAYS=30 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_both_ways.py tests/jobs/repair/test_drawn_keys.py tests/jobs/repair/test_drawn_reverts.py tests/jobs/repair/test_unlocked.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
 	FORCE_REPLAY=1 $(PY) -m pytest $(addprefix tests/jobs/repair/,audited test_reissued_keys.py test_sequences.py test_set_rule.py) -n 2 $(PYTEST_ARGS)
 
 accidents: setup-dev

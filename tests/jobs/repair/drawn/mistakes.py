@@ -82,11 +82,11 @@ def after_time(shop: Streamed, writer: Writer, reimport: str, *, is_period: bool
 
 def after_dump(shop: Streamed, writer: Writer, reimport: str, *, is_period: bool, until_now: bool) -> Mistake:
     """No WAL is stored, so only the sequences show that a table was reset."""
-    start, before = _dump(shop), tables.snapshot(writer.session)
+    start, before = dump(shop), tables.snapshot(writer.session)
     if writer.random.random() < 0.2:
         writer.execute(RESET_AUDIT)
     _write_period(writer, reimport)
-    until = State() if until_now else State(_dump(shop))
+    until = State() if until_now else State(dump(shop))
     reset = []
     for table, next_key in tables.next_keys(writer.session).items():
         if any(int(row[SERIALS[table]]) >= next_key for row in before[table]):
@@ -120,7 +120,7 @@ def _now(writer: Writer) -> datetime:
     return writer.session.execute("SELECT clock_timestamp()").fetchone()[0]
 
 
-def _dump(shop: Streamed) -> BackupJob:
+def dump(shop: Streamed) -> BackupJob:
     services.enqueue_backup(shop.database, {}, by=shop.user)
     backup = base_backups.start_queued().result()
     assert backup.status == "completed", backup.error
