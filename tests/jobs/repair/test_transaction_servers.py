@@ -166,7 +166,7 @@ def test_rows_are_written_in_the_databases_encoding(shop, encoding):
     assert (found.changes.encoding, found.changes.tables[0].columns[0].name) == (encoding, f"c{accent}")
 
 
-def test_long_update_chains_and_many_partitions_are_paired(shop):
+def test_many_successive_versions_and_many_partitions_are_paired(shop):
     shop.run("""
         CREATE TABLE parts (id int, value int) PARTITION BY HASH (value);
         DO $$ BEGIN FOR n IN 0..11 LOOP

@@ -25,10 +25,11 @@ transaction ended with those that it created, without statistics and temporary o
 of the source's indexes, and its event triggers and expressions are disabled, so that its functions do not run
 as the temporary server's superuser.
 
-For several transactions, one recovery stops before the first commit and another after the last. `chains`
-follows each row through the steps of all transactions that committed in between, in WAL order because
-positions are reused. A row with a step of an unselected transaction is mixed. If more than one transaction
-wrote to a row, `own_changes` takes each selected one's old and new version from the WAL.
+For several transactions, one recovery stops before the first commit and another after the last.
+`followed_rows` links each row's successive versions through the steps of all transactions that committed in
+between, in WAL order because positions are reused. A row with a step of an unselected transaction is mixed.
+If more than one transaction wrote to a row, `own_changes` takes each selected one's old and new version from
+the WAL.
 
 A clone has the streamed server's system identifier. `target` therefore also
 compares the target's timeline, WAL position, replication slot and status of the transaction's ID with what is

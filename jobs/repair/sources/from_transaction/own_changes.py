@@ -1,9 +1,9 @@
-"""Splitting the chains of a set into each selected transaction's own change.
+"""Splitting the successive versions of a set's rows into each selected transaction's own change.
 
-The two recovered states show a chain's first and last row. If several transactions wrote to it, the versions
-in between come from the WAL, and the server of the later state prints them.
+The two recovered states show a row's first and last version. If several transactions wrote to it, the
+versions in between come from the WAL, and the server of the later state prints them.
 
-The table "parts" has the steps of one selected transaction in one chain. Its `origin` is as in the file
+The table "parts" has the steps of one selected transaction for one row. Its `origin` is as in the file
 "commits" of `jobs.repair.engine.model.changes`.
 """
 
@@ -28,20 +28,21 @@ from pgbr.postgres.wal.walker import file_key
 
 # A row that one transaction both inserted and deleted has no part.
 PARTS = """
-UPDATE chains SET is_mixed = true WHERE head - '0/0' IN (SELECT unnest({mixed}::bigint[]));
+UPDATE followed_rows SET is_mixed = true WHERE head - '0/0' IN (SELECT unnest({mixed}::bigint[]));
 CREATE UNLOGGED TABLE parts AS
-SELECT (first.lsn - '0/0')::bigint AS number, (head - '0/0')::bigint AS chain, commit_lsn, root, is_mixed,
+SELECT (first.lsn - '0/0')::bigint AS number, (head - '0/0')::bigint AS row_number,
+    commit_lsn, root, is_mixed,
     CASE WHEN is_mixed OR count(*) OVER (PARTITION BY head) > 1 THEN 'wal' ELSE 'states' END AS origin,
     CASE WHEN first.old IS NOT NULL THEN (first.lsn - '0/0')::bigint END AS old_lsn,
     CASE WHEN last.new IS NOT NULL THEN (coalesce(last.new_lsn, last.lsn) - '0/0')::bigint END AS new_lsn
 FROM (
     SELECT head, commit_lsn, min(lsn) AS first_lsn, max(lsn) AS last_lsn
     FROM members JOIN steps USING (lsn) JOIN commits USING (xid) WHERE is_selected GROUP BY head, commit_lsn
-) AS ends JOIN chains USING (head) JOIN steps first ON first.lsn = first_lsn
+) AS ends JOIN followed_rows USING (head) JOIN steps first ON first.lsn = first_lsn
 JOIN steps last ON last.lsn = last_lsn JOIN files ON files.file = first.file
 WHERE first.file = ANY ({files}) AND (first.old IS NOT NULL OR last.new IS NOT NULL);
 ANALYZE parts;
-INSERT INTO wanted SELECT number, chain, lsn, is_new, part FROM parts,
+INSERT INTO wanted SELECT number, row_number, lsn, is_new, part FROM parts,
     LATERAL (VALUES (old_lsn, false, 'own_old'), (new_lsn, true, 'own_new')) AS sides (lsn, is_new, part)
 WHERE origin = 'wal' AND lsn IS NOT NULL
 """
@@ -52,13 +53,14 @@ SELECT coalesce(pg_relation_filenode(reltoastrelid), 0)::bigint, ARRAY(
 FROM pg_class c WHERE oid = %s
 """
 MARK_UNREAD = """
-UPDATE parts SET origin = 'unread', number = chain
-WHERE chain IN (SELECT chain FROM wanted LEFT JOIN versions USING (lsn, is_new) WHERE content IS NULL);
-DELETE FROM wanted WHERE chain IN (SELECT chain FROM parts WHERE origin = 'unread')
+UPDATE parts SET origin = 'unread', number = row_number
+WHERE row_number IN (
+    SELECT row_number FROM wanted LEFT JOIN versions USING (lsn, is_new) WHERE content IS NULL);
+DELETE FROM wanted WHERE row_number IN (SELECT row_number FROM parts WHERE origin = 'unread')
 """
 COPY_COMMITS = """
-COPY (SELECT number, chain, max(commit_lsn), is_mixed, origin FROM parts WHERE root = {root}
-    GROUP BY number, chain, is_mixed, origin) TO {path}
+COPY (SELECT number, row_number, max(commit_lsn), is_mixed, origin FROM parts WHERE root = {root}
+    GROUP BY number, row_number, is_mixed, origin) TO {path}
 """
 # These two are templates for `copying.copy_rows`. OFFSET keeps the function from running for each column.
 COPY_VERSIONS = """
@@ -84,13 +86,13 @@ AND (a.atthasdef OR a.attnotnull) AND NOT leaf.atthasmissing LIMIT 1
 
 
 def find_parts(session: Session, files: Collection[str], mixed: Collection[int]) -> set[int]:
-    """Create "parts", and return the OIDs of their tables. `mixed` are chains that are known to be mixed."""
+    """Create "parts", and return the OIDs of their tables. `mixed` has the numbers of known mixed rows."""
     session.execute(sql.SQL(PARTS).format(files=list(files), mixed=list(mixed)))
     return {root for (root,) in session.execute("SELECT DISTINCT root::bigint FROM parts")}
 
 
 def load_versions(session: Session, wal: LoggedRows, relations: Mapping[str, int], spool: Path) -> None:
-    """Fill "versions" from the WAL, and mark the chains that lack one. `relations` has each file's OID."""
+    """Fill "versions" from the WAL, and mark the rows that lack one. `relations` has each file's OID."""
     ((first_lsn,),) = session.execute("SELECT min(lsn) FROM wanted")
     if first_lsn is None:
         return

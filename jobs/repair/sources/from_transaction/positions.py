@@ -49,7 +49,7 @@ POSITIONS = {
         DELETE FROM steps USING later WHERE steps.lsn = later.lsn; DELETE FROM steps WHERE old IS NULL;
         ALTER TABLE steps RENAME old TO tid; ALTER TABLE steps RENAME TO positions
     """,
-    # LIMIT forces an index lookup. A join would read all of "later" for each version in a long chain.
+    # LIMIT forces an index lookup. A join would read all of "later" for each version of a row that has many.
     "new": """
         CREATE UNLOGGED TABLE positions AS WITH RECURSIVE versions (lsn, file, tid) AS (
             SELECT lsn, coalesce(new_file, file), new FROM steps s

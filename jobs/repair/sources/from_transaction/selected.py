@@ -32,7 +32,7 @@ class Selected:
     """The `commits` to revert, in order, and the `files` that they wrote to.
 
     `routes` lead to the first and to the last of them. The job's directory `folder` has the output of `Steps`
-    in "steps", and the rows of the table of that name (see `chains`) in "commits".
+    in "steps", and the rows of the table of that name (see `followed_rows`) in "commits".
     """
 
     commits: list[Commit]

@@ -18,7 +18,7 @@ from pgbr.postgres.client.connection.session import Session
 
 TABLES = """
 CREATE FUNCTION as_row(bytea, anyelement) RETURNS anyelement LANGUAGE internal AS 'byteasend';
-CREATE UNLOGGED TABLE wanted (number bigint, chain bigint, lsn bigint, is_new bool, part text);
+CREATE UNLOGGED TABLE wanted (number bigint, row_number bigint, lsn bigint, is_new bool, part text);
 CREATE UNLOGGED TABLE versions (lsn bigint, is_new bool, relation bigint, content bytea);
 ALTER TABLE versions ALTER content SET STORAGE EXTERNAL
 """

@@ -70,7 +70,7 @@ def _identities(
 
 
 def linked_filenodes(session: Session, links: Links, tables: Iterable[int]) -> list[int]:
-    """Return the files of these tables, and of all to which any chain of links leads."""
+    """Return the files of these tables, and of all that links lead to, directly or not."""
     roots = dict(session.execute(ROOTS))
     reached = _reached(links, set(tables), set(roots.values()))
     return [filenode for filenode, root in roots.items() if root in reached]

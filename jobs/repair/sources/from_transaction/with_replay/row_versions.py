@@ -12,7 +12,7 @@ from psycopg import sql
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.repair.engine.model.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
-from jobs.repair.sources.from_transaction import chains, copying, own_changes, positions, versions
+from jobs.repair.sources.from_transaction import copying, followed_rows, own_changes, positions, versions
 from jobs.repair.sources.from_transaction.found_rows import (
     KEY_SEQUENCES,
     FoundRows,
@@ -86,7 +86,7 @@ class RowReader(FoundRows):
     """Reads each side's rows from a server whose directory has the files of `selected`."""
 
     def __init__(self, selected: Selected, logged_rows: LoggedRows | None = None) -> None:
-        """Only several transactions have `logged_rows`, and their steps are paired by `chains`."""
+        """Only several transactions have `logged_rows`, and their steps are paired by `followed_rows`."""
         super().__init__(selected.folder / "changes")
         self.files = selected.files
         self.xids = selected.commits[0].xids
@@ -153,7 +153,7 @@ class RowReader(FoundRows):
         relations = self._find_relations(session)
         files = [each.file for each in relations]
         if self.is_several:
-            counts = chains.find_positions(session, server.folder, files, side)
+            counts = followed_rows.find_positions(session, server.folder, files, side)
         else:
             counts = positions.find_positions(session, server.folder / "steps", files, side)
         self._digests[side] = Counter()
@@ -294,7 +294,7 @@ class RowReader(FoundRows):
         copying.append(spool, self.path(relation.root, side))
 
     def _note_mixed(self, session: Session, by_file: dict[str, Relation]) -> None:
-        for file, number in chains.mixed_rows(session):
+        for file, number in followed_rows.mixed_rows(session):
             if relation := by_file.get(file):
                 if relation.root not in self.tables:
                     self._describe(session, relation)

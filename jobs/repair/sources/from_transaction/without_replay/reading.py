@@ -18,7 +18,7 @@ from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.repair.decoding.decoder import Decoder
 from jobs.repair.decoding.server import connect_with_libraries, recovered_catalogs
 from jobs.repair.engine.tables.errors import error_without_values
-from jobs.repair.sources.from_transaction import chains, copying, own_changes, versions
+from jobs.repair.sources.from_transaction import copying, followed_rows, own_changes, versions
 from jobs.repair.sources.from_transaction.found_rows import FoundRows
 from jobs.repair.sources.from_transaction.logged_rows import Layout, LoggedRows, TooManyChunks
 from jobs.repair.sources.from_transaction.selected import Selected
@@ -43,9 +43,10 @@ CREATE UNLOGGED TABLE files (file text COLLATE "C", relation oid, root oid)
 # These are the rows that the two recoveries of a replay would show. A move's insert is a separate record.
 WANT_ENDS = """
 INSERT INTO wanted (number, lsn, is_new, part)
-SELECT head - '0/0', lsn - '0/0', false, 'old' FROM chains JOIN steps ON lsn = head WHERE old IS NOT NULL
+SELECT head - '0/0', lsn - '0/0', false, 'old'
+FROM followed_rows JOIN steps ON lsn = head WHERE old IS NOT NULL
 UNION ALL SELECT head - '0/0', coalesce(new_lsn, lsn) - '0/0', true, 'new'
-FROM chains JOIN steps ON lsn = tail WHERE new IS NOT NULL
+FROM followed_rows JOIN steps ON lsn = tail WHERE new IS NOT NULL
 """
 MANY_ROWS = 100_000
 REPLAYED_BYTES_PER_ROW = 2000  # A replay handles more than this in the time that it saves on each row.
@@ -158,7 +159,7 @@ class _Reader:
         leaves = {leaf.file: leaf for leaf in self.definitions.leaves}
         self.selected.copy_to(self.server)
         with session.transaction():
-            chains.follow(session, self.server.folder, leaves)
+            followed_rows.follow(session, self.server.folder, leaves)
             versions.create_tables(session)
             session.execute(WANT_ENDS)
         if not self.selected.is_several:
@@ -166,7 +167,7 @@ class _Reader:
         for root in own_changes.find_parts(session, leaves, ()):
             own_changes.copy_commits(session, root, self._spool)
             copying.append(self._spool, found.path(root, "commits"))
-        for file, number in chains.mixed_rows(session):
+        for file, number in followed_rows.mixed_rows(session):
             found.mixed[leaves[file].root].add(number)
 
     def _load_versions(self, types: dict[Leaf, RowType]) -> EarlierWal:

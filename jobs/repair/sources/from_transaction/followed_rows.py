@@ -1,8 +1,9 @@
 """Following each row through the steps of all transactions that committed among the selected ones.
 
-A chain is the steps of one row. The table "chains" has those with a selected transaction's step, each with
-its first and last. A position is reused once its version is gone, so a step continues the one that created
-a version at its position most recently. The table "members" has the first step of each step's chain.
+Steps link the successive versions of a row. The table "followed_rows" has each row that a selected
+transaction changed, with its first and last step. A position is reused once its version is gone, so a step
+continues the one that created a version at its position most recently. For each step, the table "members" has
+the first step of the same row.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ DELETE FROM steps WHERE NOT EXISTS (SELECT FROM commits WHERE commits.xid = step
 ANALYZE steps
 """
 # The WAL does not say where a row moved. Another transaction may have moved it to a partition whose steps are
-# not loaded or not logged, so its next insert can be a different row. Such a move therefore ends the chain.
+# not loaded or not logged, so its next insert can be a different row. Such a move counts as a delete.
 END_UNSELECTED_MOVES = """
 UPDATE steps SET moves = false FROM commits WHERE moves AND commits.xid = steps.xid AND NOT is_selected
 """
-# LIMIT forces an index lookup. A join would read all of "links" for each version in a long chain.
+# LIMIT forces an index lookup. A join would read all of "links" for each version of a row that has many.
 FOLLOW = """
 CREATE UNLOGGED TABLE links AS SELECT previous, lsn FROM (
     SELECT lsn, creates, lag(lsn) OVER w AS previous, lag(creates) OVER w AS follows_creation
@@ -47,25 +48,26 @@ CREATE UNLOGGED TABLE members AS WITH RECURSIVE members (head, lsn) AS (
         LATERAL (SELECT lsn FROM links WHERE previous = members.lsn LIMIT 1) next
 ) TABLE members;
 ANALYZE members;
-CREATE UNLOGGED TABLE chains AS SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_mixed
+CREATE UNLOGGED TABLE followed_rows AS
+SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_mixed
 FROM members JOIN steps USING (lsn) JOIN commits USING (xid) GROUP BY head HAVING bool_or(is_selected);
-ANALYZE chains
+ANALYZE followed_rows
 """
 POSITIONS = {
     "old": """
         CREATE UNLOGGED TABLE positions AS SELECT head AS lsn, file, old AS tid
-        FROM chains JOIN steps ON lsn = head WHERE old IS NOT NULL
+        FROM followed_rows JOIN steps ON lsn = head WHERE old IS NOT NULL
     """,
     "new": """
         CREATE UNLOGGED TABLE positions AS SELECT head AS lsn, coalesce(new_file, file) AS file, new AS tid
-        FROM chains JOIN steps ON lsn = tail WHERE new IS NOT NULL
+        FROM followed_rows JOIN steps ON lsn = tail WHERE new IS NOT NULL
     """,
 }
-MIXED = "SELECT file, (head - '0/0')::bigint FROM chains JOIN steps ON lsn = head WHERE is_mixed"
+MIXED = "SELECT file, (head - '0/0')::bigint FROM followed_rows JOIN steps ON lsn = head WHERE is_mixed"
 
 
 def follow(session: Session, folder: Path, files: Collection[str]) -> None:
-    """Create "chains" from the files "steps" and "commits" in the server's `folder`."""
+    """Create "followed_rows" from the files "steps" and "commits" in the server's `folder`."""
     positions.load_steps(session, folder / "steps", files)
     session.execute(sql.SQL(KEEP_COMMITTED).format(path=str(folder / "commits")))
     session.execute(END_UNSELECTED_MOVES)
