@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,12 +21,14 @@ from jobs.row_history.layouts import Row, Value
 from jobs.row_history.query import HistoryQuery
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.errors import InvalidFlags
-from pgbr.postgres.wal.rows import Pointer
+from pgbr.postgres.wal.rows import Pointer, plain_size
 from pgbr.util.text import join_names
 
 MAX_COLUMNS_SHOWN = 30
 MAX_CHARACTER_BYTES = 4
 UNPADDED_TEXTS = ("text", "character varying")
+# Equal numbers such as 1 and 1.000 store the same digits, but their headers and padding can differ.
+MAX_NUMBER_DIFFERENCE_BYTES = 8
 
 
 def with_column_names(query: HistoryQuery, table: Table) -> HistoryQuery:
@@ -96,6 +99,17 @@ def either(one: bool | None, other: bool | None) -> bool | None:
     return other if one is False else other or one
 
 
+def _sizes_of_equal_jsonb(codec: Codec, text: str) -> range:
+    """Return the sizes that a jsonb value can have without compression if it equals `text`.
+
+    Equal values have the same structure, keys and strings, so only their numbers can differ in size. Digits
+    within strings count as numbers here, which only widens the range.
+    """
+    size = plain_size(codec.datum(text))
+    margin = MAX_NUMBER_DIFFERENCE_BYTES * len(re.findall("[0-9]+", text))
+    return range(size - margin, size + margin + 1)
+
+
 class _ColumnTest:
     def __init__(
         self, name: str, conditions: list[Condition], codec: Codec | None, flag: str, spelling: Spelling
@@ -116,6 +130,10 @@ class _ColumnTest:
         except psycopg.errors.UndefinedFunction:
             raise JobFailed(f"`{flag}` cannot compare {subject}. Use another column.") from None
         self._unseen = [one for one in conditions if codec.is_text and one.value]
+        self._jsonb_sizes: list[range] = []
+        if codec.type_name == "jsonb":
+            compared = [one.trimmed().value for one in conditions if one.operator in EQUALITIES]
+            self._jsonb_sizes = [_sizes_of_equal_jsonb(codec, text) for text in compared]
 
     def run(self, rows: Sequence[Row | None]) -> list[bool | None]:
         name = self._name
@@ -141,14 +159,20 @@ class _ColumnTest:
         return found
 
     def _test_by_size(self, codec: Codec | None, size: int) -> bool | None:
-        """Test an unread value that is not NULL. A much longer text cannot equal a given one."""
+        """Test an unread value that is not NULL, given its size without compression."""
         decidable = {IS_NULL, IS_NOT_NULL}
-        longest = max(len(condition.value) for condition in self._conditions)
-        if codec and codec.type_name in UNPADDED_TEXTS and size > MAX_CHARACTER_BYTES * longest:
+        if codec and self._differs_in_size(codec, size):
             decidable.update(EQUALITIES)
         if self._operators <= decidable:
             return self._operators.isdisjoint({IS_NULL, "="})
         return None
+
+    def _differs_in_size(self, codec: Codec, size: int) -> bool:
+        """Return whether a value of this size cannot equal any of the given ones."""
+        if codec.type_name == "jsonb" and self._jsonb_sizes:
+            return not any(size in sizes for sizes in self._jsonb_sizes)
+        longest = max(len(condition.value) for condition in self._conditions)
+        return codec.type_name in UNPADDED_TEXTS and size > MAX_CHARACTER_BYTES * longest
 
     def _statement(self, codec: Codec) -> str:
         """Return the test for a type of the column, or "" for a former one that the values do not fit."""
