@@ -9,7 +9,7 @@ The table "parts" has the steps of one selected transaction for one row. Its `or
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,7 +28,8 @@ from pgbr.postgres.wal.walker import file_key
 
 # A row that one transaction both inserted and deleted has no part.
 PARTS = """
-UPDATE followed_rows SET is_mixed = true WHERE head - '0/0' IN (SELECT unnest({mixed}::bigint[]));
+UPDATE followed_rows SET is_mixed = true WHERE head - '0/0' IN (SELECT unnest({mixed}::bigint[]))
+    OR head IN (SELECT lsn FROM steps WHERE file = ANY ({new_files}) AND old IS NOT NULL);
 CREATE UNLOGGED TABLE parts AS
 SELECT (first.lsn - '0/0')::bigint AS number, (head - '0/0')::bigint AS row_number,
     commit_lsn, root, is_mixed,
@@ -85,9 +86,12 @@ AND (a.atthasdef OR a.attnotnull) AND NOT leaf.atthasmissing LIMIT 1
 """
 
 
-def find_parts(session: Session, files: Collection[str], mixed: Collection[int]) -> set[int]:
-    """Create "parts", and return the OIDs of their tables. `mixed` has the numbers of known mixed rows."""
-    session.execute(sql.SQL(PARTS).format(files=list(files), mixed=list(mixed)))
+def find_parts(session: Session, files: Iterable[str], mixed: Iterable[int], new: Iterable[str]) -> set[int]:
+    """Create "parts", and return the OIDs of their tables. `mixed` has the numbers of known mixed rows.
+
+    The earlier state lacks the files in `new`. Any row that a step finds there was written after that state.
+    """
+    session.execute(sql.SQL(PARTS).format(files=list(files), mixed=list(mixed), new_files=list(new)))
     return {root for (root,) in session.execute("SELECT DISTINCT root::bigint FROM parts")}
 
 

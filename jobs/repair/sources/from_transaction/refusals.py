@@ -7,6 +7,8 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 
+from jobs.models.pitr import PitrServer
+from jobs.pitr.points.catalog_names import DatabaseNames
 from jobs.pitr.recovery.times import format_time
 from jobs.repair.sources.from_transaction.steps import Steps
 from jobs.repair.sources.from_transaction.wal import Commit, StartNotStored
@@ -20,7 +22,7 @@ LARGE_OBJECTS = "wrote large objects"
 PARTITIONS = "attached, detached or dropped a partition"
 TOO_OLD = "began before the oldest WAL that is stored without a gap"
 NO_ROWS = "left no changed rows in any table that is not a catalog, temporary, unlogged or foreign"
-REWRITTEN = "changed a table that was created, truncated, rewritten or altered while they ran"
+REWRITTEN = "changed {}, which was truncated, rewritten, altered, replaced or dropped while they ran"
 # Files keep these numbers until they are rewritten. After that, only the recovered server knows them.
 LARGE_OBJECT_FILES = {2613, 2995}
 COLUMNS_FILE = "/1249"
@@ -60,6 +62,16 @@ def refuse_timescaledb(table: RelationKey, columns: Collection[str]) -> None:
             f"A repair cannot write to {qualified_name(table)}, which holds TimescaleDB's catalog or its "
             "compressed rows. Restore or recover the database under a new name, and copy the rows from there."
         )
+
+
+def recorded_name(server: PitrServer, files: Sequence[str]) -> str:
+    """Return the name that pgbr has recorded for a table that had one of these files in one database."""
+    known = DatabaseNames(server, int(max(files).partition("/")[0])).known
+    filenodes = {int(file.partition("/")[2]) for file in files}
+    for table in known.tables.values():
+        if filenodes.intersection(table.files) and table.schema_oid in known.schemas:
+            return qualified_name((known.schemas[table.schema_oid], table.name))
+    return f"the table in file {min(filenodes)}"
 
 
 def touches_files(commit: Commit, steps: Steps) -> bool:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from pathlib import Path
 from shutil import copyfile
 
@@ -18,25 +19,31 @@ from jobs.pitr.transactions.summary import TransactionId
 from jobs.pitr.windows import plan_commit
 from jobs.repair.engine.model.changes import Side
 from jobs.repair.sources.from_transaction import refusals
-from jobs.repair.sources.from_transaction.steps import Steps, files_of
+from jobs.repair.sources.from_transaction.steps import Steps, first_commits
 from jobs.repair.sources.from_transaction.wal import Commit, TransactionWal
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import recovery_programs
 from pgbr.invocation import command
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.servers.os_user import server_account
+
+# This includes the system columns, whose rows keep the ID of the transaction that created the table.
+COLUMN_DEFINERS = """
+SELECT DISTINCT attrelid::bigint, xmin::text::bigint FROM pg_attribute WHERE attrelid = ANY (%s::oid[])
+"""
 
 
 @dataclass(frozen=True)
 class Selected:
-    """The `commits` to revert, in order, and the `files` that they wrote to.
+    """The `commits` to revert, in order, and the `files` that they wrote to, with the first commit's LSN.
 
     `routes` lead to the first and to the last of them. The job's directory `folder` has the output of `Steps`
     in "steps", and the rows of the table of that name (see `followed_rows`) in "commits".
     """
 
     commits: list[Commit]
-    files: set[str]
+    files: dict[str, int]
     steps: Steps
     routes: dict[Side, Route]
     folder: Path
@@ -52,6 +59,20 @@ class Selected:
     @property
     def warnings(self) -> list[str]:
         return list(dict.fromkeys(self.routes["old"].warnings + self.routes["new"].warnings))
+
+    def new_tables(self, session: Session, files: Mapping[int, str]) -> set[int]:
+        """Return the tables that were created after the first commit, among those with a file in `files`.
+
+        A table counts only if it got its columns and its parent before any selected transaction wrote to it.
+        The definition that `session` shows then applies to all of its selected changes.
+        """
+        definers = session.execute(COLUMN_DEFINERS, [list(files)]).fetchall()
+        commit_lsns = dict.fromkeys((xid for _, xid in definers), inf)
+        with (self.folder / "commits").open(encoding="ascii") as lines:
+            for xid, _, lsn in map(str.split, lines):
+                if int(xid) in commit_lsns:
+                    commit_lsns[int(xid)] = int(lsn)
+        return files.keys() - {oid for oid, xid in definers if commit_lsns[xid] >= self.files[files[oid]]}
 
     def copy_to(self, server: TemporaryServer) -> None:
         for name in ("steps", "commits"):
@@ -77,16 +98,16 @@ def read_selected(
         first = wal.read_commit(ids[0])
         if len(ids) == 1:
             steps = _read_one(wal, first, major, folder)
-            return Selected([first], steps.files, steps, routes, folder)
+            return Selected([first], dict.fromkeys(steps.files, first.stop.lsn), steps, routes, folder)
     with (
         closing(TransactionWal(routes["new"], tools, folder / "transaction", control)) as wal,
         refusals.as_refusal(None),
     ):
         commits, steps = _read_several(wal, ids, major, folder)
-        xids: set[int] = set()
+        commit_lsns: dict[int, int] = {}
         for commit in commits:
-            xids |= commit.xids
-        files = files_of(folder / "steps", xids)
+            commit_lsns |= dict.fromkeys(commit.xids, commit.stop.lsn)
+        files = first_commits(folder / "steps", commit_lsns)
         refusals.require_plain(commits, steps, files)
     return Selected(commits, files, steps, routes, folder)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from operator import itemgetter
 from pathlib import Path
 from typing import IO
@@ -46,14 +46,14 @@ FLAG_VALUES = {f"{value:02X}": value for value in range(256)}
 INSERT_IS_SPECULATIVE, DELETE_IS_SUPER, DELETE_IS_MOVE = 0x04, 0x08, 0x10
 
 
-def files_of(path: Path, xids: Collection[int]) -> set[str]:
-    """Return the files that some transactions' steps in `path` are about."""
-    files = set()
+def first_commits(path: Path, commit_lsns: Mapping[int, int]) -> dict[str, int]:
+    """Return the files that the transactions in `commit_lsns` wrote to, each with the first such commit."""
+    files: dict[str, int] = {}
     with path.open(encoding="ascii") as lines:
         for line in lines:
             _, file, *_, xid = line.split("\t")
-            if int(xid) in xids:
-                files.add(file)
+            if lsn := commit_lsns.get(int(xid)):
+                files[file] = min(lsn, files.get(file, lsn))
     return files
 
 

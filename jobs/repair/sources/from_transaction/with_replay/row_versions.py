@@ -12,7 +12,14 @@ from psycopg import sql
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.repair.engine.model.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
-from jobs.repair.sources.from_transaction import copying, followed_rows, own_changes, positions, versions
+from jobs.repair.sources.from_transaction import (
+    copying,
+    followed_rows,
+    own_changes,
+    positions,
+    refusals,
+    versions,
+)
 from jobs.repair.sources.from_transaction.found_rows import (
     KEY_SEQUENCES,
     FoundRows,
@@ -52,7 +59,8 @@ ANALYZE xids, files
 # OIDs below 16384 belong to PostgreSQL itself. TOAST values are read through the rows that point to them.
 RELATIONS = f"""
 SELECT {name_bytes("file")}, relation::bigint, root::bigint, {name_bytes("c.relkind")}, relation < 16384,
-    NOT ({is_not_undo("r.relname")}), {name_bytes("n.nspname")}, {name_bytes("r.relname")}
+    NOT ({is_not_undo("r.relname")}), {name_bytes("n.nspname")}, {name_bytes("r.relname")},
+    {name_bytes("concat(relation::regclass, ' (in ' || nullif(root, relation)::regclass || ')')")}
 FROM files LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_class r ON r.oid = root
     LEFT JOIN pg_namespace n ON n.oid = r.relnamespace
 WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
@@ -70,7 +78,10 @@ LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, p
 
 
 class Relation(NamedTuple):
-    """A file that the transaction wrote to. `schema` and `name` are those of `root`."""
+    """A file that the transaction wrote to. `schema` and `name` are those of `root`.
+
+    `label` names the relation itself in messages.
+    """
 
     file: str
     oid: int | None
@@ -80,6 +91,7 @@ class Relation(NamedTuple):
     is_undo: bool
     schema: str
     name: str
+    label: str
 
 
 class RowReader(FoundRows):
@@ -88,8 +100,7 @@ class RowReader(FoundRows):
     def __init__(self, selected: Selected, logged_rows: LoggedRows | None = None) -> None:
         """Only several transactions have `logged_rows`, and their steps are paired by `followed_rows`."""
         super().__init__(selected.folder / "changes")
-        self.files = selected.files
-        self.xids = selected.commits[0].xids
+        self.selected = selected
         self.touches_files = selected.touches_files
         self.is_several = selected.is_several
         self.logged_rows = logged_rows
@@ -97,6 +108,7 @@ class RowReader(FoundRows):
         self._digests: dict[Side, Counter[str]] = {"old": Counter(), "new": Counter()}
         self._whole: dict[int, WholeTable] = {}
         self._earlier_tables: set[int] | None = None
+        self._earlier_files: dict[str, Relation] = {}
         self._roots: dict[int | None, int] = {}
         self._renumbered: set[int] = set()
         self._views: set[str] = set()
@@ -148,9 +160,9 @@ class RowReader(FoundRows):
         yield from super().warnings()
 
     def _read(self, session: Session, server: TemporaryServer, side: Side) -> None:
-        values = {"xids": [str(xid) for xid in self.xids], "files": list(self.files)}
+        values = {"xids": list(map(str, self.selected.commits[0].xids)), "files": list(self.selected.files)}
         session.execute(sql.SQL(SETUP).format(schema=sql.Identifier(server.role), **values))
-        relations = self._find_relations(session)
+        relations = self._find_relations(session, side)
         files = [each.file for each in relations]
         if self.is_several:
             counts = followed_rows.find_positions(session, server.folder, files, side)
@@ -163,7 +175,10 @@ class RowReader(FoundRows):
                     catalogs.definition_digests(session, each.schema, each.name, each.file)
                 )
         if side == "old":
+            self._earlier_files = {each.file: each for each in relations}
             self._find_whole_tables(session, relations)
+        elif self.is_several:
+            self._require_new_tables(session, relations)
         self._read_sequences(session, {each.root for each in relations} | self._whole.keys())
         spool, compared_whole = server.folder / "rows", set()
         for oid, table in self._whole.items():
@@ -182,7 +197,7 @@ class RowReader(FoundRows):
                 self._describe(session, relation)
                 self._copy_positions(session, relation, side, counts[relation.file], spool)
         if self.is_several:
-            self._note_mixed(session, {each.file: each for each in tables})
+            self._note_mixed(session, {each.file: each for each in tables}, side)
         if self.is_several and side == "new":
             self.tree_files = tree_files(session, list(self.tables))
 
@@ -192,14 +207,16 @@ class RowReader(FoundRows):
         """Write the files that split the changes of a set by transaction."""
         oids = {each.file: each.oid or 0 for each in relations}
         versions.create_tables(session)
-        roots = own_changes.find_parts(session, oids, set().union(*self.mixed.values()))
+        mixed = set().union(*self.mixed.values())
+        roots = own_changes.find_parts(session, oids, mixed, oids.keys() - self._earlier_files.keys())
         own_changes.load_versions(session, logged_rows, oids, spool)
         for root in roots:
             for part in ("commits", *OWN_PARTS.values()):
                 self.path(root, part).unlink(missing_ok=True)  # It is left from a call that failed.
             own_changes.copy_commits(session, root, spool)
             copying.append(spool, self.path(root, "commits"))
-        for relation in relations:
+        # An older partition comes first, because only that has the values that ADD COLUMN gave the old rows.
+        for relation in sorted(relations, key=lambda each: each.file not in self._earlier_files):
             if relation.root not in roots:
                 continue
             self._describe(session, relation)
@@ -210,28 +227,48 @@ class RowReader(FoundRows):
                 own_changes.copy_versions(session, table, oid, side, spool)
                 copying.append(spool, self.path(relation.root, part))
 
-    def _find_relations(self, session: Session) -> list[Relation]:
+    def _find_relations(self, session: Session, side: Side) -> list[Relation]:
         """Return the changed relations that exist on this side, or raise `Irreversible`."""
         relations = []
+        missing = []
         for row in session.execute(RELATIONS).fetchall():
             relation = Relation._make(map(copying.decoded, row))
-            if relation.oid is None and self.is_several:
-                raise Irreversible(REWRITTEN)
-            if relation.oid is None:  # The transaction created or removed the file.
+            if relation.oid is None:  # The file was created later, or has been removed.
+                missing.append(relation.file)
                 continue
             _require_reversible(relation)
             if self._roots.setdefault(relation.oid, relation.root) != relation.root:
-                raise Irreversible(PARTITIONS)
+                raise Irreversible(f"{PARTITIONS}, {relation.label}")
             if relation.kind == "m":
                 self._views.add(f"{relation.schema}.{relation.name}")
             elif not (relation.is_catalog and relation.name in catalogs.IGNORED):
                 relations.append(relation)
+        if missing and self.is_several and side == "new":
+            raise Irreversible(REWRITTEN.format(self._name_removed(missing)))
         return relations
 
+    def _name_removed(self, files: list[str]) -> str:
+        """Return the name of one table that had one of these files."""
+        for file in files:
+            if file in self._earlier_files:
+                return self._earlier_files[file].label
+        return refusals.recorded_name(self.selected.routes["new"].target.server, files)
+
+    def _require_new_tables(self, session: Session, relations: list[Relation]) -> None:
+        """Raise `Irreversible` unless each file that the old side lacked belongs to a new table."""
+        later = {each.oid or 0: each for each in relations if each.file not in self._earlier_files}
+        created = self.selected.new_tables(session, {oid: each.file for oid, each in later.items()})
+        earlier_roots = {(each.schema, each.name): each.root for each in self._earlier_files.values()}
+        for oid, each in later.items():
+            # A copy that took a table's name has the earlier changes too, and would keep them.
+            is_replacement = earlier_roots.get((each.schema, each.name), each.root) != each.root
+            if oid not in created or is_replacement:
+                raise Irreversible(REWRITTEN.format(each.label))
+
     def _has_reverted_rows(self, relation: Relation) -> bool:
-        """Return whether a relation is a user's table that the transaction did not create."""
+        """Return whether a relation is a user's table that no selected transaction created."""
         existed = self._earlier_tables is None or relation.root in self._earlier_tables
-        return existed and not relation.is_catalog
+        return (existed or self.is_several) and not relation.is_catalog
 
     def _find_whole_tables(self, session: Session, relations: list[Relation]) -> None:
         self._earlier_tables = {oid for (oid,) in session.execute(TABLE_OIDS)}
@@ -243,7 +280,7 @@ class RowReader(FoundRows):
                 self.last_values[one.schema, one.name] = one.position
                 self.restarted.add((one.schema, one.name))
             elif one.kind in ("r", "p") and self.is_several:
-                raise Irreversible(REWRITTEN)
+                raise Irreversible(REWRITTEN.format(one))
             elif one.kind in ("r", "p"):
                 self._whole[one.oid] = WholeTable(session, one)
 
@@ -262,7 +299,7 @@ class RowReader(FoundRows):
         key = relation.schema, relation.name
         table = self.add_table(TableChanges(key, columns, oid=relation.root), relation.oid or relation.root)
         if not set(table.columns) <= set(columns):
-            raise Irreversible(REWRITTEN)
+            raise Irreversible(REWRITTEN.format(relation.label))
 
     def _copy_positions(
         self, session: Session, relation: Relation, side: Side, expected: int, spool: Path
@@ -293,12 +330,13 @@ class RowReader(FoundRows):
             )
         copying.append(spool, self.path(relation.root, side))
 
-    def _note_mixed(self, session: Session, by_file: dict[str, Relation]) -> None:
+    def _note_mixed(self, session: Session, by_file: dict[str, Relation], side: Side) -> None:
         for file, number in followed_rows.mixed_rows(session):
             if relation := by_file.get(file):
                 if relation.root not in self.tables:
                     self._describe(session, relation)
-                self.mixed[relation.root].add(number)
+                if side == "new":  # The old side cannot follow a row into a partition that it lacks.
+                    self.mixed[relation.root].add(number)
 
 
 def _require_reversible(relation: Relation) -> None:

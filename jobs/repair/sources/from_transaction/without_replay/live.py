@@ -18,6 +18,7 @@ from jobs.repair.engine.model.changes import TEXT_SETTINGS, TableChanges
 from jobs.repair.sources.from_transaction import copying
 from jobs.repair.sources.from_transaction.found_rows import tree_files, unlogged_tables
 from jobs.repair.sources.from_transaction.logged_rows import Chunk
+from jobs.repair.sources.from_transaction.selected import Selected
 from jobs.repair.sources.from_transaction.without_replay import NeedsReplay
 from jobs.repair.sources.from_transaction.without_replay.sequence_positions import (
     LiveSequence,
@@ -57,10 +58,10 @@ WITH types AS (
         UNION SELECT typrelid FROM types)
 )
 SELECT xmin::text::bigint, min(name) FROM (
-    SELECT xmin, oid::regclass::text AS name FROM classes
+    SELECT xmin, oid::regclass::text AS name FROM classes WHERE oid <> ALL (%(new)s::oid[])
     UNION ALL SELECT xmin, oid::regtype::text FROM types
     UNION ALL SELECT xmin, attrelid::regclass::text FROM pg_attribute
-        WHERE attrelid IN (SELECT oid FROM classes)
+        WHERE attrelid IN (SELECT oid FROM classes) AND attrelid <> ALL (%(new)s::oid[])
     UNION ALL SELECT xmin, enumtypid::regtype::text FROM pg_enum WHERE enumtypid IN (SELECT oid FROM types)
     UNION ALL SELECT xmin, 'the schema ' || nspname FROM pg_namespace
         WHERE oid IN (SELECT relnamespace FROM classes UNION SELECT typnamespace FROM types)
@@ -94,6 +95,7 @@ class Definitions:
     """One snapshot of the live catalog. `tables` are the roots, and `columns` those of each leaf, by OID.
 
     `definers` has the transactions that last changed any of this, each with the name of one such object.
+    It leaves out the tables that `Selected.new_tables` has already proven.
     """
 
     catalog: Catalog
@@ -115,7 +117,7 @@ class LiveDatabase:
     folder: Path
     control: JobControl
 
-    def read_definitions(self, files: Collection[str]) -> Definitions:
+    def read_definitions(self, selected: Selected) -> Definitions:
         with self._connected() as session:
             if session.info.parameter_status("server_encoding") == "SQL_ASCII":
                 raise NeedsReplay("the database has the encoding SQL_ASCII")
@@ -123,7 +125,7 @@ class LiveDatabase:
             session.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
             with read_only_transaction(session), session.transaction(force_rollback=True):
                 session.execute(f"{TEXT_SETTINGS}; SET TimeZone = UTC")
-                return _read_definitions(session, files)
+                return _read_definitions(session, selected)
 
     def read_size(self, leaves: Sequence[Leaf]) -> int:
         with self._connected() as session, read_only_transaction(session):
@@ -150,8 +152,9 @@ class LiveDatabase:
             yield session
 
 
-def _read_definitions(session: Session, files: Collection[str]) -> Definitions:
-    leaves = _read_leaves(session, files)
+def _read_definitions(session: Session, selected: Selected) -> Definitions:
+    leaves = _read_leaves(session, selected.files)
+    new_tables = selected.new_tables(session, {leaf.oid: leaf.file for leaf in leaves})
     catalog = read_catalog(session)
     names = {oid: name for name, oid in catalog.tables.items()}
     tables = {}
@@ -170,7 +173,7 @@ def _read_definitions(session: Session, files: Collection[str]) -> Definitions:
         read_columns(session, oids),
         type_oids,
         sequences,
-        dict(session.execute(DEFINERS, used)),
+        dict(session.execute(DEFINERS, used | {"new": list(new_tables)})),
         unlogged_tables(session),
         tree_files(session, list(tables)),
     )

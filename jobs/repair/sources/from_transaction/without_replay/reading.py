@@ -64,7 +64,7 @@ def find_rows(selected: Selected, target: Conninfo, progress: Progress, control:
     folder = selected.folder
     live = LiveDatabase(target, folder, control)
     with _replay_on_error(control):
-        definitions = live.read_definitions(selected.files)
+        definitions = live.read_definitions(selected)
         if _is_replay_quicker(selected, live, definitions):
             raise NeedsReplay("that is quicker for a mistake of this size")
     rule_out_newer(definitions.definers, selected.commits[0].transaction.xid)
@@ -164,7 +164,7 @@ class _Reader:
             session.execute(WANT_ENDS)
         if not self.selected.is_several:
             return
-        for root in own_changes.find_parts(session, leaves, ()):
+        for root in own_changes.find_parts(session, leaves, mixed=(), new=()):
             own_changes.copy_commits(session, root, self._spool)
             copying.append(self._spool, found.path(root, "commits"))
         for file, number in followed_rows.mixed_rows(session):
