@@ -12,10 +12,13 @@ from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import (
+    CASCADE,
+    NO_ACTION,
     Check,
     End,
     Reference,
     UniqueIndex,
+    as_text,
     column_list,
     qualified,
     same_text,
@@ -196,7 +199,7 @@ class _Round:
             inserted = f"(SELECT * FROM {parent.plan} WHERE {skipped} AND pgbr_action = 'insert')"
             updated = f"""(SELECT o.* FROM {parent.old} o JOIN {parent.new} n USING (pgbr_n)
                 WHERE pgbr_n IN (SELECT pgbr_n FROM {parent.plan} WHERE {skipped})
-                AND NOT {same_text("o", "n", key.parent.columns)})"""
+                AND NOT {key.same_key("o", "n")})"""
             for parents in (inserted, updated):
                 in_scope = f"(SELECT * FROM {parents} p WHERE {key.parent.scope})"
                 yield child, reason, f"{rows} AND EXISTS (SELECT FROM {in_scope} x WHERE {matches})"
@@ -207,14 +210,26 @@ class _Round:
         yield child, reasons.PARENT_MISSING.format(key.parent.name), f"{rows} AND {absent}"
 
     def parent_rules(self, key: Reference) -> Iterator[Rule]:
-        """Yield the rules for rows that give up a referenced value, which would cascade or fail."""
+        """Yield the rules for rows that give up a referenced value, which would cascade or fail.
+
+        A key that is only spelled differently keeps its children. But the server runs any ON UPDATE action
+        for it, which is harmless only as a cascade to children that get the same spelling from the repair.
+        """
         parent, columns = self.tables.get(key.parent.root), key.parent.columns
         if parent is None or not (parent.has_deletes or parent.updates_any(columns)):
             return
         rows = f"""SELECT p.pgbr_n FROM {self.planned(parent, REPLACED)} p
             JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}
             WHERE (p.pgbr_action = 'delete' OR NOT {same_text("p", "l", columns)})"""
-        untouched, *written = self._exists_afterwards(key.child, key.matches("l", "x"))
+        keeps_key = f"p.pgbr_action = 'update' AND {key.same_key('p', 'l')}"
+        if key.on_update == NO_ACTION:
+            rows += f" AND NOT ({keeps_key})"
+        is_child = key.matches("l", "x")
+        untouched = self._exists_afterwards(key.child, is_child)[0]
+        if key.on_update == CASCADE:
+            same_spelling = f"{as_text('p', columns)} = {as_text('x', key.child.columns)}"
+            is_child += f" AND NOT ({keeps_key} AND {same_spelling})"
+        written = self._exists_afterwards(key.child, is_child)[1:]
         reason = reasons.REFERRED_TO.format(key.child.name)
         yield parent, reason, f"{rows} AND {untouched}"
         if parent.distrusts_keys:  # After `delete_unreplaced`, the old row's children are skipped instead.

@@ -6,6 +6,8 @@ import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from psycopg import sql
+
 from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
 from jobs.repair.engine.staging.fit import (
     Fit,
@@ -183,6 +185,11 @@ class Staged:
         return (
             f"(SELECT tableoid AS pgbr_leaf, ctid AS pgbr_tid, {', '.join(columns)} FROM {self.live.source})"
         )
+
+    def planned(self, *actions: str) -> str:
+        """Return a subquery for the plan's rows that have one of these actions, and no conflict."""
+        listed = ", ".join(map(sql.quote, actions))
+        return f"(SELECT * FROM {self.plan} WHERE pgbr_conflict IS NULL AND pgbr_action IN ({listed}))"
 
     def with_commits(self, rows: str) -> str:
         """Return a subquery that adds `pgbr_commit` to numbered rows. Outside a set, all have the same."""

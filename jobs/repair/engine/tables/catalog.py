@@ -101,11 +101,14 @@ SELECT k.conname::text, {foreign_keys.OPERATORS.format("conpfeqop")},
     {ROOT.format("c.oid")}::bigint, c.oid::regclass::text, {SOURCE.format("c")}, {SCOPE.format("c.oid")},
     {foreign_keys.COLUMNS.format("conkey", "conrelid")},
     {ROOT.format("p.oid")}::bigint, p.oid::regclass::text, {SOURCE.format("p")}, {SCOPE.format("p.oid")},
-    {foreign_keys.COLUMNS.format("confkey", "confrelid")}
+    {foreign_keys.COLUMNS.format("confkey", "confrelid")},
+    {foreign_keys.OPERATORS.format("conppeqop")}, k.confupdtype::text,
+    to_jsonb(k) ->> 'conperiod' IS NOT DISTINCT FROM 'true'
 FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid JOIN pg_class p ON p.oid = k.confrelid
 WHERE k.contype = 'f' AND k.conparentid = 0 AND {ENFORCED}
 AND ARRAY[{ROOT.format("c.oid")}, {ROOT.format("p.oid")}] && %s::oid[] ORDER BY k.oid
 """
+NO_ACTION, CASCADE = "a", "c"  # as in pg_constraint.confupdtype
 RESTRICTED = """
 SELECT oid::bigint FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)
 AND COALESCE(pg_partition_root(oid), oid) = ANY (%s::oid[])
@@ -176,18 +179,31 @@ class End:
 
 @dataclass(frozen=True)
 class Reference:
-    """A foreign key."""
+    """A foreign key. `operators` compare a parent with a child, and `key_operators` two parents."""
 
     name: str
     operators: list[str]
     collations: list[str]
     child: End
     parent: End
+    key_operators: Sequence[str] = ()
+    on_update: str = NO_ACTION
+    has_period: bool = False
 
     def matches(self, parent: str, child: str) -> str:
         """Return the condition that the row with the alias `child` refers to the row `parent`."""
         lefts, rights = qualified(parent, self.parent.columns), qualified(child, self.child.columns)
         return compare(lefts, self.operators, rights, self.collations)
+
+    def same_key(self, one: str, other: str) -> str:
+        """Return the condition that two parents have equal keys, such as 'Ann' and 'ann' in citext."""
+        columns = self.parent.columns
+        if self.has_period:  # Its operator only tests for an overlap.
+            return same_text(one, other, columns)
+        equal = compare(
+            qualified(one, columns), self.key_operators, qualified(other, columns), self.collations
+        )
+        return f"(({equal}) IS TRUE OR {same_text(one, other, columns)})"
 
 
 @dataclass(frozen=True)
@@ -248,7 +264,7 @@ def constraints(session: Session, tables: Sequence[Table]) -> list[tuple[list[Ch
 def references(session: Session, tables: Iterable[Table]) -> list[Reference]:
     """Return the foreign keys from and to these tables and their partitions."""
     rows = session.execute(FOREIGN_KEYS, [[table.oid for table in tables]])
-    return [Reference(row[0], row[1], row[2], End(*row[3:8]), End(*row[8:])) for row in rows]
+    return [Reference(row[0], row[1], row[2], End(*row[3:8]), End(*row[8:13]), *row[13:]) for row in rows]
 
 
 def restricted_tables(session: Session, tables: Sequence[Table]) -> list[Table]:

@@ -8,12 +8,10 @@ from dataclasses import replace
 from itertools import product
 from typing import NamedTuple
 
-from psycopg import sql
-
 from jobs.repair.engine.model.changes import SIDES, ChangedColumn, Part, Side, TableChanges
 from jobs.repair.engine.model.report import RepairReport, TableReport
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.tables.catalog import Reference, column_list, qualified
+from jobs.repair.engine.tables.catalog import CASCADE, Reference, column_list, qualified, same_text
 from jobs.repair.engine.tables.column_mapping import rename_columns
 from jobs.restore.tables import foreign_keys, kept_access, queries
 from jobs.restore.tables.batches import run_together
@@ -82,14 +80,15 @@ def write_rows(
     for writer in writers:
         steps += writer.steps()
     if steps:
+        # The statistics also count what a foreign key's action has changed.
+        planned = sum(table.updated + table.deleted for table in report.tables)
+        planned += _count_harmless_cascades(session, tables, references)
         before = _changed_rows(session, watched)
         with (
             suspended(session, family if is_locked else [], TRIGGERS, RULES),
             _fetching_by_position(session, tables),
         ):
             counts_match = _run_steps(session, steps)
-        # The statistics also count what a foreign key's action has changed.
-        planned = sum(table.updated + table.deleted for table in report.tables)
         if not counts_match or _changed_rows(session, watched) - before > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
     kept = {writer.staged.live.table: writer.undo_keys + writer.skipped_keys for writer in writers}
@@ -117,6 +116,26 @@ def _watched_oids(
     """Return the OIDs of the repaired tables and of those that a foreign key's action could change."""
     children = queries.tables_by_oid(session, [key.child.root for key in references])
     return [table.oid for table in queries.with_partitions(session, family + children)]
+
+
+def _count_harmless_cascades(
+    session: Session, tables: Sequence[Staged], references: Sequence[Reference]
+) -> int:
+    """Return how often ON UPDATE CASCADE will give a written row the values that it has already.
+
+    That happens if the repair gives a key another spelling in both the parent and the child.
+    """
+    by_oid = {staged.live.table.oid: staged for staged in tables}
+    counts = []
+    for key in references:
+        parent, child = by_oid.get(key.parent.root), by_oid.get(key.child.root)
+        if key.on_update == CASCADE and parent and child and parent.updates_any(key.parent.columns):
+            counts.append(f"""
+                SELECT count(*) FROM {parent.planned("update")} p JOIN {key.parent.source} t ON {SAME_ROW}
+                JOIN (SELECT * FROM {child.planned("insert", "update")} c WHERE {key.child.scope}) c
+                    ON {key.matches("t", "c")}
+                WHERE {key.same_key("p", "t")} AND NOT {same_text("p", "t", key.parent.columns)}""")
+    return sum(result.rows[0][0] for result in run_together(session, counts))
 
 
 def _run_steps(session: Session, steps: Sequence[_Step]) -> bool:
@@ -190,7 +209,8 @@ class _Writer:
         create = f"CREATE {'UNLOGGED' if published else ''} TABLE"
         yield f"""{create} {self.before} AS SELECT p.pgbr_n, {self._saved("t")}
             FROM {self._by_position("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
-        yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {self._planned('update')}"
+        updates = self.staged.planned("update")
+        yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {updates} p"
         if self.skipped_keys:
             staged, (old, new) = self.staged, map(quoted, self.skipped_keys)
             rows = f"""SELECT p.pgbr_n, {self._saved("p")} FROM"""
@@ -219,7 +239,8 @@ class _Writer:
         if counts.inserted:
             columns = column_list(staged.names)
             statement = f"""INSERT INTO {live.quoted} AS t ({columns}) OVERRIDING SYSTEM VALUE
-                SELECT {columns} FROM {self._planned("insert")} WHERE {ready} RETURNING {self._saved("t")}"""
+                SELECT {columns} FROM {staged.planned("insert")} p WHERE {ready}
+                RETURNING {self._saved("t")}"""
             yield _Step(f"{prefix}_i", statement, counts.inserted)
             # Only the server knows the defaults that the rows got. Their new numbers pair with no old row.
             number = f"(SELECT max(pgbr_n) FROM {staged.plan}) + row_number() OVER ()"
@@ -235,16 +256,10 @@ class _Writer:
         ]
         return TableChanges(table.key, columns, self.whole_rows, table.oid, dropped=self.staged.missing)
 
-    def _planned(self, *actions: str) -> str:
-        listed = ", ".join(map(sql.quote, actions))
-        return (
-            f"(SELECT * FROM {self.staged.plan} WHERE pgbr_conflict IS NULL AND pgbr_action IN ({listed})) p"
-        )
-
     def _by_position(self, *actions: str, names: Sequence[str] = ()) -> str:
         """Return the planned rows p in the order of their live pages, with only the columns `names`."""
         columns = column_list(["pgbr_n", "pgbr_leaf", "pgbr_tid", *names])
-        return f"(SELECT {columns} FROM {self._planned(*actions)} ORDER BY pgbr_tid) p"
+        return f"(SELECT {columns} FROM {self.staged.planned(*actions)} p ORDER BY pgbr_tid) p"
 
     def _saved(self, alias: str) -> str:
         """Return the columns of an undo table. Other types become text, so that they can still be dropped."""
