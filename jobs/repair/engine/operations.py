@@ -31,7 +31,7 @@ from jobs.repair.engine.planning.conflicts import MAX_ROUNDS, find_conflicts
 from jobs.repair.engine.planning.matching import matching_statements
 from jobs.repair.engine.planning.partition_moves import mark_moved
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.engine.staging import edits, summary
+from jobs.repair.engine.staging import edits, later_columns, summary
 from jobs.repair.engine.staging.fit import Hints
 from jobs.repair.engine.staging.fit_check import fit_warnings, require_fit, type_notes
 from jobs.repair.engine.staging.loading import stage
@@ -70,6 +70,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         chosen = stage_chosen(session, changes, policy, is_preview=True)
         tables = chosen.tables
         _undo_schema(session, tables, "")
+        _complete(session, tables)
         with _planned(session, tables, policy) as (references, report):
             report = _with_samples(session, tables, _completed(session, chosen, report, changes, policy))
         report.needed.extend(advice_facts.needed_tables(session, tables, report))
@@ -103,6 +104,7 @@ def prepare_changes(
         # An Undo may bring back keys that were drawn after the source's time.
         furthest = sequences.furthest_positions(session, changes.sequences)
         journal = Journal(_undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
+        _complete(session, tables)
         positions = _positions_to_reach(session, tables, changes)
         with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
             return _repair(session, chosen, changes, policy, journal, locked_at=None)
@@ -126,6 +128,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
             require_fit(session, staged)
             renamed = [new for old, new in staged.fit.renamed.items() if old in policy.keep_columns]
             policy = replace(policy, keep_columns=(*policy.keep_columns, *renamed))
+        _complete(session, tables)
         started = _lock(session, tables, flags)
         positions = sequences.furthest_positions(session, journal.sequences)
         following = replace(journal, sequences=positions, generation=journal.generation + 1)
@@ -160,6 +163,12 @@ def journal_report(journal: Journal) -> RepairReport:
 def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
     begin(session, flags, isolation=isolation)
     session.execute(SETTINGS)
+
+
+def _complete(session: Session, tables: Sequence[Staged]) -> None:
+    """Find out all that the plan needs and that depends on no live row, so that writers need not wait."""
+    for staged in tables:
+        later_columns.find_first_values(session, staged)
 
 
 def _repair(

@@ -85,7 +85,7 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
         END
         WHEN c.pgbr_displaced THEN {sql.quote(reasons.MIXED)}
         WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL AND NOT (c.pgbr_mixed AND {may_move_unseen}) THEN NULL
-        ELSE {matching.conflict_reason(staged, later_columns=())} END"""
+        ELSE {matching.conflict_reason(staged, first_values={})} END"""
     clashing = matching.clashing_columns(staged)
     values = ", ".join(matching.final_value(staged, name) for name in staged.names)
     session.execute(f"""

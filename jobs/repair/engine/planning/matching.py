@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from psycopg import sql
 
 from jobs.repair.engine.model.reasons import BACK_TO_OLD_NUMBER, DELETED_LATER, NOT_FOUND, REWRITTEN
 from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, same_value
-from jobs.repair.engine.tables.catalog import LiveColumn, as_text, column_list, same_text
+from jobs.repair.engine.tables.catalog import as_text, column_list, same_text
 from jobs.repair.engine.tables.column_types import adjusted_value
 from pgbr.util.text import quote_identifier
 
@@ -75,7 +75,7 @@ def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters
             {", ".join(final_value(staged, name) for name in names)}
         FROM {_with_live_rows(staged)} LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n,
         LATERAL (SELECT {column_states(staged, keep_columns, counters)} AS states OFFSET 0) s,
-        LATERAL (SELECT {conflict_reason(staged, staged.later_columns)} AS reason OFFSET 0) c"""
+        LATERAL (SELECT {conflict_reason(staged, staged.first_values)} AS reason OFFSET 0) c"""
 
 
 def column_states(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
@@ -91,7 +91,7 @@ def clashing_columns(staged: Staged) -> str:
     return _columns_in(staged, CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST)
 
 
-def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> str:
+def conflict_reason(staged: Staged, first_values: Mapping[str, list[str]]) -> str:
     """Return the expression for why the row l cannot go from n back to o, which is NULL if it can.
 
     - A row without a key is not found. It may still have the wrong values beside a later edit.
@@ -102,7 +102,7 @@ def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> st
     - The server would refuse to update an identity column.
     """
     clashing = clashing_columns(staged)
-    rewritten = _rewritten_columns(staged, later_columns)
+    rewritten = _rewritten_columns(staged, first_values)
     return f"""CASE
         WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN {sql.quote(NOT_FOUND)}
         WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN {sql.quote(DELETED_LATER)} END
@@ -164,15 +164,12 @@ def _columns_in(staged: Staged, *states: str) -> str:
     return f"array_remove(ARRAY[{', '.join(names)}]::text[], NULL)"
 
 
-def _rewritten_columns(staged: Staged, later_columns: Collection[LiveColumn]) -> str:
+def _rewritten_columns(staged: Staged, first_values: Mapping[str, list[str]]) -> str:
     """Return an array with the name of each column that was written since the row's insert, or NULL."""
     conditions = {name: f"NOT {same_text('l', 'n', [name])}" for name in staged.names}
-    for column in later_columns:
-        value = f"l.{quote_identifier(column.name)}"
-        if column.first_value:
-            conditions[column.name] = f"ARRAY[{value}]::text <> {column.first_value}"
-        elif not column.has_default:
-            conditions[column.name] = f"num_nulls({value}) = 0"
+    for name, values in first_values.items():
+        texts = ", ".join(f"ROW({value})::text" for value in values)
+        conditions[name] = f"{as_text('l', [name])} NOT IN ({texts})"
     names = [f"CASE WHEN {condition} THEN {sql.quote(name)} END" for name, condition in conditions.items()]
     return f"ARRAY[{', '.join(names)}]::text[]"
 

@@ -64,6 +64,7 @@ class Staged:
 
     `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
     `adjusted` the counters. `strangers` has that module's conditions for this table and its parents.
+    `first_values` has SQL for the values that a later column has until it is edited, if those are known.
     """
 
     index: int
@@ -85,6 +86,7 @@ class Staged:
     has_doubted_keys: bool = False
     distrusts_keys: bool = False
     strangers: dict[int, str] = field(default_factory=dict)
+    first_values: dict[str, list[str]] = field(default_factory=dict)
 
     @property
     def old(self) -> str:

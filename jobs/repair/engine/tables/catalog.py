@@ -43,9 +43,7 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE
     t.typnamespace = 'pg_catalog'::regnamespace, a.attnotnull,
     a.atthasdef OR a.attidentity <> '' OR t.typdefaultbin IS NOT NULL,
     ({TYPE_CHAIN} SELECT format_type(oid, typmod) FROM chain ORDER BY depth DESC LIMIT 1),
-    CASE WHEN a.atthasmissing THEN quote_literal(a.attmissingval::text)
-        WHEN d.adbin::text ^@ '{{CONST' THEN 'ARRAY[' || pg_get_expr(d.adbin, d.adrelid) || ']::text'
-        ELSE '' END
+    COALESCE(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(t.typdefaultbin, 0), '')
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
@@ -119,8 +117,8 @@ AND COALESCE(pg_partition_root(oid), oid) = ANY (%s::oid[])
 class LiveColumn:
     """`collate` is a COLLATE clause with a leading space, or "". `generated` is its expression, or "".
 
-    `base_type` is `type` without its domains. `first_value` is "", or SQL for the text of an array with
-    the value that the existing rows got when the column was added.
+    `base_type` is `type` without its domains. `default` is the expression of the column's default or its
+    domain's, or "". An identity column `has_default` without such an expression.
     """
 
     name: str
@@ -133,7 +131,7 @@ class LiveColumn:
     not_null: bool = False
     has_default: bool = False
     base_type: str = ""
-    first_value: str = ""
+    default: str = ""
 
 
 @dataclass(frozen=True)
