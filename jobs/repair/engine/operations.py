@@ -26,8 +26,8 @@ from jobs.repair.engine.keys.key_sequences import advancing_statement, positions
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
-from jobs.repair.engine.planning import counters, groups, staying
-from jobs.repair.engine.planning.conflicts import MAX_ROUNDS, find_conflicts
+from jobs.repair.engine.planning import counters, groups, staying, violations
+from jobs.repair.engine.planning.conflicts import MAX_ROUNDS, find_conflicts, find_repeated_keys
 from jobs.repair.engine.planning.matching import matching_statements
 from jobs.repair.engine.planning.partition_moves import mark_moved
 from jobs.repair.engine.planning.policy import Policy
@@ -169,6 +169,9 @@ def _complete(session: Session, tables: Sequence[Staged]) -> None:
     """Find out all that the plan needs and that depends on no live row, so that writers need not wait."""
     for staged in tables:
         later_columns.find_first_values(session, staged)
+        later_columns.fill_defaults(session, staged)
+        violations.generate_for_inserts(session, staged)
+        find_repeated_keys(session, staged)
 
 
 def _repair(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import count
@@ -9,7 +10,8 @@ from itertools import count
 from psycopg import sql
 
 from jobs.repair.engine.model import reasons
-from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged
+from jobs.repair.engine.planning import violations
+from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import (
     CASCADE,
@@ -42,23 +44,62 @@ class TooManyRounds(JobFailed):
     """The checks keep finding conflicts."""
 
 
+def find_repeated_keys(session: Session, staged: Staged) -> None:
+    """Set `staged.has_repeated_keys`. The plan must have only the rows to insert."""
+    if index := staged.live.identity:
+        key = ", ".join(map(operator.add, index.expressions, index.collations))
+        repeated = [f"{table} GROUP BY {key} HAVING count(*) > 1" for table in (staged.plan, staged.new)]
+        staged.has_repeated_keys = any(has_rows(session, rows) for rows in repeated)
+
+
 def find_conflicts(
     session: Session, tables: Sequence[Staged], references: Sequence[Reference], max_rounds: int
 ) -> None:
-    """Mark the rows of the plans that have a conflict.
-
-    Skipping a row can cause more conflicts, as for its children, so the checks repeat until they find none.
-    """
+    """Mark the rows of the plans that have a conflict."""
     constraints = catalog.constraints(session, [staged.live.table for staged in tables])
     indexes: list[tuple[Staged, UniqueIndex]] = []
+    evaluated: list[tuple[Staged, Check]] = []
     statements: list[str] = []
-    for staged, (own_checks, own_indexes) in zip(tables, constraints, strict=True):
-        statements += _marking_violations(staged, own_checks)
+    for staged, (checks, own_indexes) in zip(tables, constraints, strict=True):
+        checks += [violations.generation_check(column, "update") for column in staged.regenerated]
+        statements += violations.marking_statements(staged, checks)
+        statements.append(_analysis(staged))
+        statements += _indexing_for_exclusions(staged, own_indexes)
+        evaluated += [(staged, check) for check in checks]
         for index in own_indexes:
             indexes.append((staged, index))
-            if index.exclusion:  # Its operators cannot be hashed, so every pair of rows would be compared.
-                statements.append(f"CREATE INDEX ON {staged.plan} {index.exclusion}")
-    run_together(session, statements)
+            evaluated.append((staged, violations.index_check(index)))
+
+    def check_plans() -> None:
+        run_together(session, statements)
+        _run_rounds(session, tables, indexes, references, max_rounds)
+
+    violations.without_failing_rows(session, check_plans, evaluated)
+
+
+def _indexing_for_exclusions(staged: Staged, indexes: Sequence[UniqueIndex]) -> Iterator[str]:
+    """Yield the statements that create `staged.written`, if exclusion constraints apply.
+
+    Their operators cannot be hashed, so without an index every pair of rows would be compared. An index on
+    the plan itself would have to compute the values of rows with conflicts.
+    """
+    definitions = [index.exclusion for index in indexes if index.exclusion]
+    if definitions and (staged.has_inserts or staged.changed):
+        rows = violations.final_rows(staged, violations.IS_PENDING)
+        yield f"CREATE TEMPORARY TABLE {staged.written} ON COMMIT DROP AS {rows}"
+        for definition in definitions:
+            yield f"CREATE INDEX ON {staged.written} {definition}"
+        yield f"ANALYZE {staged.written} (pgbr_n)"
+
+
+def _run_rounds(
+    session: Session,
+    tables: Sequence[Staged],
+    indexes: Sequence[tuple[Staged, UniqueIndex]],
+    references: Sequence[Reference],
+    max_rounds: int,
+) -> None:
+    """Apply the rules until they find nothing. Skipping a row can cause conflicts, as for its children."""
     by_oid = {staged.live.table.oid: staged for staged in tables}
     for number in count(1):
         checks = _Round(number, by_oid)
@@ -94,30 +135,12 @@ def _analysis(staged: Staged) -> str:
     return f"ANALYZE {staged.plan} (pgbr_round, pgbr_conflict, pgbr_action)"
 
 
-def _marking_violations(staged: Staged, checks: Sequence[Check]) -> Iterator[str]:
-    """Yield the statements that mark the rows which violate CHECK or NOT NULL."""
-    # The defaults of inserted rows are not known yet.
-    unknown = {column.name for column in staged.stored} - set(staged.names)
-    cases = [
-        f"""WHEN {WRITTEN if unknown.isdisjoint(check.columns) else "pgbr_action = 'update'"}
-            AND {check.scope} AND NOT ({check.expression})
-            THEN {sql.quote(reasons.VIOLATION.format(check.name))}"""
-        for check in checks
-    ]
-    if cases:
-        reason = f"CASE {' '.join(cases)} END"
-        yield f"""
-            UPDATE {staged.plan} SET pgbr_conflict = {reason}, pgbr_round = 0
-            WHERE pgbr_conflict IS NULL AND {reason} IS NOT NULL"""
-    yield _analysis(staged)
-
-
 def conflicting_rows(staged: Staged, index: UniqueIndex) -> str:
     """Return a query for the positions of the live rows that have a conflict's value in an index."""
     values, equal = _index_values(index)
     reason = sql.quote(reasons.TAKEN.format(index.name))
     return f"""SELECT l.tableoid, l.ctid
-        FROM (SELECT {values} FROM {staged.plan} p WHERE pgbr_conflict = {reason}) i
+        FROM (SELECT {values} FROM {violations.final_rows(staged, f"pgbr_conflict = {reason}")} p) i
         JOIN (SELECT tableoid, ctid, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}"""
 
 
@@ -149,6 +172,8 @@ class _Round:
         rules: list[Rule] = []
         for staged, index in indexes:
             rules += self.unique_rules(staged, index)
+            if staged.has_repeated_keys and index == staged.live.identity:
+                rules.append((staged, reasons.TAKEN.format(index.name), self._sharing_live_rows(staged)))
         for key in references:
             rules += self.child_rules(key)
             rules += self.parent_rules(key)
@@ -157,7 +182,7 @@ class _Round:
 
     def planned(self, staged: Staged, condition: str) -> str:
         """Return a subquery for the changes that had no conflict at the start of the round."""
-        return f"(SELECT * FROM {staged.plan} WHERE pgbr_round >= {self.number} AND {condition})"
+        return violations.final_rows(staged, f"pgbr_round >= {self.number} AND {condition}")
 
     def unique_rules(self, staged: Staged, index: UniqueIndex) -> Iterator[Rule]:
         """Yield the rules for a value that a live row or another written one has. Neither may give way."""
@@ -176,9 +201,17 @@ class _Round:
             LEFT JOIN {self.planned(staged, REPLACED)} w ON {SAME_ROW.format("w", "l")}
             WHERE w.pgbr_n IS NULL OR NOT ({gives_way})"""
         yield staged, reason, taken
-        if staged.changed or index != staged.live.identity:
-            pairs = f"SELECT i.pgbr_n FROM {incoming} i WHERE EXISTS (SELECT FROM {incoming} l WHERE {equal}"
-            yield staged, reason, f"{pairs} AND l.pgbr_n <> i.pgbr_n)"
+        may_clash = staged.changed or staged.has_repeated_keys or index != staged.live.identity
+        if may_clash and self.number == 1:  # Later rounds have only fewer rows to write.
+            if index.exclusion:
+                incoming = f"(SELECT pgbr_n, {values} FROM {staged.written} WHERE {index.condition})"
+            other = f"SELECT FROM {incoming} l WHERE {equal} AND l.pgbr_n <> i.pgbr_n"
+            yield staged, reason, f"SELECT i.pgbr_n FROM {incoming} i WHERE EXISTS ({other})"
+
+    def _sharing_live_rows(self, staged: Staged) -> str:
+        """Return a query for the changes of duplicates, of which only one live row is left."""
+        return f"""SELECT unnest(array_agg(pgbr_n)) AS pgbr_n FROM {self.planned(staged, REPLACED)} p
+            GROUP BY pgbr_leaf, pgbr_tid HAVING count(*) > 1"""
 
     def child_rules(self, key: Reference) -> Iterator[Rule]:
         """Yield the rules for rows that get a reference to a parent, which must be there afterwards."""

@@ -62,7 +62,7 @@ def _comparisons(staged: Staged, keep_columns: Collection[str], counters: Collec
 
 def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
     """Return the statement that plans an action for each new row (n), from its old (o) and live (l) form."""
-    names = [column.name for column in staged.stored]
+    names = [column.name for column in (*staged.stored, *staged.unlinked)]
     return f"""
         INSERT INTO {staged.plan} (pgbr_n, pgbr_leaf, pgbr_tid, pgbr_conflict, pgbr_round, pgbr_action,
             pgbr_columns, {column_list(names)})

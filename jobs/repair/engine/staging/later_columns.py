@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from psycopg import errors
 
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables.catalog import LiveColumn
 from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
@@ -37,6 +38,39 @@ def find_first_values(session: Session, staged: Staged) -> None:
             staged.first_values[column.name] = [f"({column.default})::{column.base_type}"]
             if not was_rewritten:  # The column was added without its default.
                 staged.first_values[column.name].append("NULL")
+
+
+def fill_defaults(session: Session, staged: Staged) -> None:
+    """Give the rows to insert the defaults that they will get, so that constraints can be checked.
+
+    A volatile default may have an effect, as nextval() does, so its column is one of the `unknown_columns`.
+    """
+    if not staged.has_inserts:
+        return
+    assignments = []
+    for column in staged.stored:
+        if column.name in staged.names or not column.has_default:
+            continue
+        if column.default and _is_stable(session, column):
+            assignments.append(f"{quote_identifier(column.name)} = {column.default}")
+        else:
+            staged.unknown_columns.add(column.name)
+    for column in staged.columns:
+        if column.is_generated_from(staged.unknown_columns):
+            staged.unknown_columns.add(column.name)
+    if assignments:
+        session.execute(f"UPDATE {staged.plan} SET {', '.join(assignments)}; ANALYZE {staged.plan}")
+
+
+def _is_stable(session: Session, column: LiveColumn) -> bool:
+    """Return whether a default gives all rows of a statement one value, which ADD COLUMN then stores."""
+    with session.transaction(force_rollback=True):
+        session.execute(f"""
+            CREATE TEMPORARY TABLE pgbr_probe ();
+            ALTER TABLE pg_temp.pgbr_probe ADD value {column.base_type} DEFAULT {column.default}""")
+        return has_rows(
+            session, "pg_attribute WHERE attrelid = 'pg_temp.pgbr_probe'::regclass AND atthasmissing"
+        )
 
 
 def _is_immutable(session: Session, column: LiveColumn) -> bool:

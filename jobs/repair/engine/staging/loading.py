@@ -29,7 +29,7 @@ from jobs.repair.engine.staging.staged import (
     has_rows,
 )
 from jobs.repair.engine.tables import catalog
-from jobs.repair.engine.tables.catalog import column_list, same_text
+from jobs.repair.engine.tables.catalog import Description, column_list, same_text
 from jobs.repair.engine.tables.errors import without_values
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
@@ -62,6 +62,7 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
     refuse_reserved_names(live)
     existing = {column.name for column in live.columns}
     staged = Staged(index, changes, live, [one for one in changes.dropped if one.name not in existing])
+    staged.linked_columns = _linked_columns(session, live)
     staged.fit = fit_columns(changes, live, staged.stored, hints)
     staged.changes = replace(changes, columns=staged.fit.columns)
     with without_values(f"Loading the earlier rows of {live.name}"):
@@ -78,6 +79,15 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
             _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
     describe_changes(session, staged)
     return staged
+
+
+def _linked_columns(session: Session, live: Description) -> set[str]:
+    names = set(live.key)
+    for key in catalog.references(session, [live.table]):
+        for end in (key.child, key.parent):
+            if end.root == live.table.oid:
+                names.update(end.columns)
+    return names
 
 
 def _load(session: Session, staged: Staged, load: Loader) -> None:

@@ -60,11 +60,17 @@ class Staged:
        - `pgbr_leaf` and `pgbr_tid`: the position of the live row.
        - `pgbr_conflict` and `pgbr_round`: why it is skipped, and the round of checks that found that.
        - `pgbr_columns`: the columns of an update in which a later write conflicts.
+
+       For exclusion constraints, `written` is an indexed copy of the rows to insert or update.
     6. Writing. `writing.rows.write_rows` carries out the plan.
 
     `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
     `adjusted` the counters. `strangers` has that module's conditions for this table and its parents.
-    `first_values` has SQL for the values that a later column has until it is edited, if those are known.
+    `linked_columns` are in the key or in a foreign key. These fields are set just before the planning:
+
+    - `first_values` has SQL for the values that a later column has until it is edited, if those are known.
+    - `unknown_columns` get their values only from the INSERT, as from nextval().
+    - It `has_repeated_keys` if its rows are older than the key, and some of them share one.
     """
 
     index: int
@@ -86,7 +92,10 @@ class Staged:
     has_doubted_keys: bool = False
     distrusts_keys: bool = False
     strangers: dict[int, str] = field(default_factory=dict)
+    linked_columns: set[str] = field(default_factory=set)
     first_values: dict[str, list[str]] = field(default_factory=dict)
+    unknown_columns: set[str] = field(default_factory=set)
+    has_repeated_keys: bool = False
 
     @property
     def old(self) -> str:
@@ -137,6 +146,10 @@ class Staged:
         return f"pg_temp.pgbr_displaced_{self.index}"
 
     @property
+    def written(self) -> str:
+        return f"pg_temp.pgbr_written_{self.index}"
+
+    @property
     def pairs(self) -> str:
         """The join of the updated rows' old form (o) with their new form (n)."""
         return f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
@@ -164,6 +177,16 @@ class Staged:
     @property
     def stored(self) -> list[LiveColumn]:
         return [column for column in self.columns if not column.generated]
+
+    @property
+    def unlinked(self) -> list[LiveColumn]:
+        """The generated columns that only rows to write need. The temporary tables do not generate them."""
+        return [one for one in self.columns if one.generated and one.name not in self.linked_columns]
+
+    @property
+    def regenerated(self) -> list[LiveColumn]:
+        """The `unlinked` columns that an update may change."""
+        return [column for column in self.unlinked if column.is_generated_from(self.changed)]
 
     @property
     def numbers(self) -> list[str]:
@@ -202,7 +225,7 @@ class Staged:
 
     def updates_any(self, names: Iterable[str]) -> bool:
         """Return whether an update may change one of these columns."""
-        generated = [column.name for column in self.columns if column.generated and self.changed]
+        generated = [column.name for column in self.columns if column.is_generated_from(self.changed)]
         return not {*self.changed, *generated}.isdisjoint(names)
 
 
@@ -245,7 +268,9 @@ def describe_changes(session: Session, staged: Staged) -> None:
 
 def column_definition(staged: Staged, column: LiveColumn) -> str:
     """Return a column of a temporary table. A domain would refuse the NULL of a column without values."""
-    generated = f" GENERATED ALWAYS AS ({column.generated}) STORED" if column.generated else ""
+    generated = ""
+    if column.generated and column.name in staged.linked_columns:
+        generated = f" GENERATED ALWAYS AS ({column.generated}) STORED"
     stored_type = column.base_type or column.type
     if column.name in staged.fit.lengths or column.name in staged.fit.unfit:
         stored_type = "text"  # The values that do not fit may turn out not to be needed.

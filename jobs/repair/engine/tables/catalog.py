@@ -5,6 +5,7 @@ The session's search_path must be empty. Expressions refer to columns without na
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
@@ -132,6 +133,13 @@ class LiveColumn:
     has_default: bool = False
     base_type: str = ""
     default: str = ""
+
+    def is_generated_from(self, names: Iterable[str]) -> bool:
+        """Return whether the column's expression may read one of these columns, as its text shows."""
+        if not self.generated:
+            return False
+        words = [re.escape(name.replace('"', '""')) for name in names]
+        return any(re.search(rf"(?<!\w){word}(?!\w)", self.generated) for word in words)
 
 
 @dataclass(frozen=True)
