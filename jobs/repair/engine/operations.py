@@ -38,7 +38,8 @@ from jobs.repair.engine.staging.loading import stage
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Reference
-from jobs.repair.engine.tables.errors import ROLE_ADVICE, without_values
+from jobs.repair.engine.tables.errors import ROLE_ADVICE
+from jobs.repair.engine.tables.search_path import explaining_errors
 from jobs.repair.engine.writing import columns
 from jobs.repair.engine.writing.locks import lock_out_writers
 from jobs.repair.engine.writing.rows import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
@@ -65,7 +66,7 @@ SPLIT = " The deleted rows of {} may have belonged to skipped ones. If so, take 
 
 def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> RepairReport:
     """Return what `prepare_changes` would do now, with sample rows. Raise `JobFailed` if it would refuse."""
-    with without_values():
+    with explaining_errors(session):
         _begin(session, flags, isolation="REPEATABLE READ")
         chosen = stage_chosen(session, changes, policy, is_preview=True)
         tables = chosen.tables
@@ -97,7 +98,7 @@ def prepare_changes(
     Return the oid of the journal's table, or None if there was nothing to change. Raise `HasConflicts` or
     `JobFailed`. `observer` is an idle session on the same server.
     """
-    with without_values():
+    with explaining_errors(session):
         _begin(session, flags, isolation="READ COMMITTED")
         chosen = stage_chosen(session, changes, policy, is_preview=False)
         tables = chosen.tables
@@ -117,7 +118,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
     earlier = [TableChanges.from_dict(table) for table in state["tables"]]
     policy = replace(policy, keep_columns=(*policy.keep_columns, *state["keep_columns"]), can_adjust=False)
     load = partial(load_undo_rows, session, journal, earlier)
-    with without_values():
+    with explaining_errors(session):
         session.execute(SETTINGS)
         tables = [
             stage(session, index, table, load, Hints(is_undo=True)) for index, table in enumerate(earlier)

@@ -16,10 +16,20 @@ from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 # In these SQLSTATE classes, the first line of a message names only objects. Details often have values.
 NAMING_CLASSES = ("08", "0A", "23", "25", "2B", "3F", "40", "42", "53", "54", "55", "57", "58")
 LOCK_ERRORS = (errors.LockNotAvailable, errors.DeadlockDetected)
+NAME_ERRORS = (errors.UndefinedFunction, errors.UndefinedTable, errors.UndefinedObject)
 ROLE_ADVICE = (
     "Add the database to pgbr again with such a role's credentials, and select that with `--into`. If the "
     "present role is a member of one, `--role` is enough."
 )
+
+
+class NameNotFound(JobFailed):
+    """The server's `reason` names an object that it did not find. Its `context` may quote row values."""
+
+    def __init__(self, message: str, reason: str, context: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.context = context
 
 
 def error_without_values(error: psycopg.Error) -> str:
@@ -41,6 +51,8 @@ def without_values(doing: str = "") -> Iterator[None]:
         message = f"{doing} failed: {reason}." if doing else f"The server reported: {reason}."
         if isinstance(error, LOCK_ERRORS):
             raise LockTimeout(f"{message} Another session holds a lock that is needed.") from None
+        if isinstance(error, NAME_ERRORS) and error.diag.context:
+            raise NameNotFound(message, reason, error.diag.context) from None
         if isinstance(error, errors.InsufficientPrivilege):
             message += f" The repair needs a role with that privilege. {ROLE_ADVICE}"
         raise JobFailed(message) from None
