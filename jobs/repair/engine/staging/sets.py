@@ -24,6 +24,8 @@ from pgbr.postgres.client.connection.session import Session
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 LINKS = "pg_temp.pgbr_links"
+# What happens to a key within one commit, in this order.
+GIVEN_UP, FREE_AFTER_DELETE, FREE_BEFORE_INSERT, TAKEN = range(4)
 
 
 @contextmanager
@@ -89,16 +91,17 @@ def link_changes(session: Session, staged: Staged) -> None:
     key = staged.live.key or ["pgbr_chain"]
     old_key = ", ".join(qualified("o" if staged.live.key else "c", key))
     new_key = ", ".join(qualified("n" if staged.live.key else "c", key))
-    # Within a commit, a key is first given up, then free after a delete or before an insert, and then taken.
+    # `pgbr_ends` marks the state in which a change leaves a key, as opposed to the one in which it finds it.
     events = f"""
-        SELECT pgbr_n, pgbr_commit, 0 AS pgbr_order, false AS pgbr_ends, {old_key}
+        SELECT pgbr_n, pgbr_commit, {GIVEN_UP} AS pgbr_order, false AS pgbr_ends, {old_key}
         FROM {staged.pairs} JOIN {staged.commits} c USING (pgbr_n)
-        UNION ALL SELECT pgbr_n, pgbr_commit, pgbr_order, pgbr_order = 1, {old_key}
-        FROM {staged.plan} o JOIN {staged.commits} c USING (pgbr_n), generate_series(0, 1) AS pgbr_order
-        UNION ALL SELECT pgbr_n, pgbr_commit, 2, false, {new_key}
+        UNION ALL SELECT pgbr_n, pgbr_commit, pgbr_order, pgbr_order = {FREE_AFTER_DELETE}, {old_key}
+        FROM {staged.plan} o JOIN {staged.commits} c USING (pgbr_n),
+            unnest(ARRAY[{GIVEN_UP}, {FREE_AFTER_DELETE}]) AS pgbr_order
+        UNION ALL SELECT pgbr_n, pgbr_commit, {FREE_BEFORE_INSERT}, false, {new_key}
         FROM {staged.new} n JOIN {staged.commits} c USING (pgbr_n)
         WHERE NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n)
-        UNION ALL SELECT pgbr_n, pgbr_commit, 3, true, {new_key}
+        UNION ALL SELECT pgbr_n, pgbr_commit, {TAKEN}, true, {new_key}
         FROM {staged.new} n JOIN {staged.commits} c USING (pgbr_n)"""
     session.execute(f"""
         CREATE TEMPORARY TABLE {LINKS} AS
