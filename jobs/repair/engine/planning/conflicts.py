@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import count
@@ -47,7 +46,8 @@ class TooManyRounds(JobFailed):
 def find_repeated_keys(session: Session, staged: Staged) -> None:
     """Set `staged.has_repeated_keys`. The plan must have only the rows to insert."""
     if index := staged.live.identity:
-        key = ", ".join(map(operator.add, index.expressions, index.collations))
+        columns = zip(index.expressions, index.collations, strict=True)
+        key = ", ".join(column + collation for column, collation in columns)
         repeated = [f"{table} GROUP BY {key} HAVING count(*) > 1" for table in (staged.plan, staged.new)]
         staged.has_repeated_keys = any(has_rows(session, rows) for rows in repeated)
 
@@ -186,7 +186,8 @@ class _Round:
 
     def unique_rules(self, staged: Staged, index: UniqueIndex) -> Iterator[Rule]:
         """Yield the rules for a value that a live row or another written one has. Neither may give way."""
-        if not (staged.has_inserts or (staged.updates_any(index.key) if index.key else staged.changed)):
+        may_update = staged.updates_any(index.key) if index.key else bool(staged.changed)
+        if not (staged.has_inserts or may_update):
             return
         values, equal = _index_values(index)
         incoming = f"""(SELECT pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {values}
@@ -219,8 +220,8 @@ class _Round:
         columns = key.child.columns
         if child is None or not (child.has_inserts or child.updates_any(columns)):
             return
-        rows = f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
-            WHERE {" AND ".join(f"{column} IS NOT NULL" for column in qualified("c", columns))}"""
+        has_reference = " AND ".join(f"{column} IS NOT NULL" for column in qualified("c", columns))
+        rows = f"SELECT c.pgbr_n FROM {self._written(child, key.child)} c WHERE {has_reference}"
         if child.changed:
             rows += f""" AND NOT EXISTS (SELECT FROM {key.child.source} l
                 WHERE {SAME_ROW.format("c", "l")} AND ({same_text("c", "l", columns)}) IS TRUE)"""
@@ -237,9 +238,11 @@ class _Round:
                 in_scope = f"(SELECT * FROM {parents} p WHERE {key.parent.scope})"
                 yield child, reason, f"{rows} AND EXISTS (SELECT FROM {in_scope} x WHERE {matches})"
         if is_stranger := child.strangers.get(key.parent.root):
-            has_stranger = self._exists_afterwards(key.parent, f"{matches} AND {is_stranger}")[0]
+            has_stranger = self._exists_untouched(key.parent, f"{matches} AND {is_stranger}")
             yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_stranger}"
-        absent = " AND ".join(f"NOT {exists}" for exists in self._exists_afterwards(key.parent, matches))
+        absent = f"NOT {self._exists_untouched(key.parent, matches)}"
+        if parent is not None:
+            absent += f" AND NOT {self._exists_written(parent, key.parent, matches)}"
         yield child, reasons.PARENT_MISSING.format(key.parent.name), f"{rows} AND {absent}"
 
     def parent_rules(self, key: Reference) -> Iterator[Rule]:
@@ -258,17 +261,17 @@ class _Round:
         if key.on_update == NO_ACTION:
             rows += f" AND NOT ({keeps_key})"
         is_child = key.matches("l", "x")
-        untouched = self._exists_afterwards(key.child, is_child)[0]
+        reason = reasons.REFERRED_TO.format(key.child.name)
+        yield parent, reason, f"{rows} AND {self._exists_untouched(key.child, is_child)}"
+        child = self.tables.get(key.child.root)
+        if child is None:
+            return
         if key.on_update == CASCADE:
             same_spelling = f"{as_text('p', columns)} = {as_text('x', key.child.columns)}"
             is_child += f" AND NOT ({keeps_key} AND {same_spelling})"
-        written = self._exists_afterwards(key.child, is_child)[1:]
-        reason = reasons.REFERRED_TO.format(key.child.name)
-        yield parent, reason, f"{rows} AND {untouched}"
         if parent.distrusts_keys:  # After `delete_unreplaced`, the old row's children are skipped instead.
             rows += f" AND p.pgbr_n IN (SELECT pgbr_n FROM {parent.new})"
-        for exists in written:
-            yield parent, reason, f"{rows} AND {exists}"
+        yield parent, reason, f"{rows} AND {self._exists_written(child, key.child, is_child)}"
 
     def reuse_rules(self, key: Reference) -> Iterator[Rule]:
         """Yield the rules that keep a child from passing to another parent with the same key."""
@@ -276,7 +279,7 @@ class _Round:
         if parent is None or not parent.distrusts_keys:
             return
         # A child that the repair leaves alone was written for the new parent, which must therefore stay.
-        has_child = self._exists_afterwards(key.child, key.matches("l", "x"))[0]
+        has_child = self._exists_untouched(key.child, key.matches("l", "x"))
         replaced = f"""SELECT pgbr_n FROM {self.planned(parent, "pgbr_action = 'update'")} p
             JOIN {parent.displaced} USING (pgbr_n)
             JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}"""
@@ -315,17 +318,20 @@ class _Round:
             WHERE NOT {same_text("l", "d", names)}
             AND NOT EXISTS (SELECT FROM {self.planned(parent, WRITTEN)} p WHERE p.pgbr_n = d.pgbr_n))"""
         keeps_parent = f"NOT n.pgbr_replaces AND {same_text('o', 'n', key.child.columns)}"
-        return f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
+        return f"""SELECT c.pgbr_n FROM {self._written(child, key.child)} c
             WHERE EXISTS (SELECT FROM {lost} x WHERE {key.matches("x", "c")})
             AND NOT EXISTS (SELECT FROM {child.pairs} WHERE pgbr_n = c.pgbr_n AND {keeps_parent})"""
 
-    def _exists_afterwards(self, end: End, condition: str) -> list[str]:
-        """Return the conditions that a row x meets `condition`: one that is not touched, or a written one."""
-        live = f"SELECT FROM {end.source} x WHERE {condition}"
-        if (staged := self.tables.get(end.root)) is None:
-            return [f"EXISTS ({live})"]
-        replaced = self.planned(staged, REPLACED)
-        return [
-            f"EXISTS ({live} AND NOT EXISTS (SELECT FROM {replaced} w WHERE {SAME_ROW.format('w', 'x')}))",
-            f"EXISTS (SELECT FROM {self.planned(staged, f'{WRITTEN} AND {end.scope}')} x WHERE {condition})",
-        ]
+    def _exists_untouched(self, end: End, condition: str) -> str:
+        """Return SQL for whether a live row x, which is neither updated nor deleted, meets a condition."""
+        if staged := self.tables.get(end.root):
+            replaced = self.planned(staged, REPLACED)
+            condition += f" AND NOT EXISTS (SELECT FROM {replaced} w WHERE {SAME_ROW.format('w', 'x')})"
+        return f"EXISTS (SELECT FROM {end.source} x WHERE {condition})"
+
+    def _exists_written(self, staged: Staged, end: End, condition: str) -> str:
+        """Return SQL for whether a row x meets a condition after its insert or update."""
+        return f"EXISTS (SELECT FROM {self._written(staged, end)} x WHERE {condition})"
+
+    def _written(self, staged: Staged, end: End) -> str:
+        return self.planned(staged, f"{WRITTEN} AND {end.scope}")

@@ -88,7 +88,7 @@ def keep_groups(session: Session, staged: Staged, wanted: Collection[str]) -> No
 
 
 def count_outcomes(session: Session, staged: Staged, groups: list[Group]) -> Iterator[Group]:
-    """Yield what the finished plan has of the table's groups among `groups`."""
+    """Yield each group of this table with its selected rows, conflicts and rows that are already back."""
     by_id = {group.id: group for group in groups}
     for number, rows, conflicts, unchanged in session.execute(f"""
         SELECT g.number, count(*), count(pgbr_conflict),

@@ -63,14 +63,15 @@ def _comparisons(staged: Staged, keep_columns: Collection[str], counters: Collec
 def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
     """Return the statement that plans an action for each new row (n), from its old (o) and live (l) form."""
     names = [column.name for column in (*staged.stored, *staged.unlinked)]
+    is_gone = "l.pgbr_tid IS NULL"
+    is_back = f"o.pgbr_n IS NOT NULL AND {LEAVE} = ALL (s.states)"
     return f"""
         INSERT INTO {staged.plan} (pgbr_n, pgbr_leaf, pgbr_tid, pgbr_conflict, pgbr_round, pgbr_action,
             pgbr_columns, {column_list(names)})
         SELECT n.pgbr_n, l.pgbr_leaf, l.pgbr_tid, c.reason,
             CASE WHEN c.reason IS NULL THEN {NO_CONFLICT} ELSE 0 END,
-            CASE WHEN c.reason IS NULL
-                AND (l.pgbr_tid IS NULL OR o.pgbr_n IS NOT NULL AND {LEAVE} = ALL (s.states))
-                THEN 'none' WHEN o.pgbr_n IS NULL THEN 'delete' ELSE 'update' END,
+            CASE WHEN c.reason IS NULL AND ({is_gone} OR {is_back}) THEN 'none'
+                WHEN o.pgbr_n IS NULL THEN 'delete' ELSE 'update' END,
             CASE WHEN c.reason IS NOT NULL THEN {clashing_columns(staged)} END,
             {", ".join(final_value(staged, name) for name in names)}
         FROM {_with_live_rows(staged)} LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n,

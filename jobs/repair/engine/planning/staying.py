@@ -57,7 +57,7 @@ def warnings(session: Session, staged: Staged) -> Iterator[str]:
     """Mark the rows that resemble one that the finished plan inserts, and yield a warning about them."""
     if not staged.has_similar:
         return
-    returning = f"SELECT pgbr_n FROM {staged.plan} WHERE pgbr_action = 'insert' AND pgbr_conflict IS NULL"
+    returning = f"SELECT pgbr_n FROM {staged.planned('insert')} p"
     similar = session.execute(f"""
         WITH members AS (SELECT ctid AS place, unnest(deleted) AS pgbr_n FROM {staged.similar})
         UPDATE {staged.staying} SET pgbr_replaces = true WHERE pgbr_n IN (

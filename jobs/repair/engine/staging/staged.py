@@ -9,9 +9,7 @@ from dataclasses import dataclass, field
 from psycopg import sql
 
 from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
-from jobs.repair.engine.staging.fit import (
-    Fit,
-)
+from jobs.repair.engine.staging.fit import Fit
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from pgbr.postgres.client.connection.session import Session

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import psycopg
+from psycopg import DataError, IntegrityError, InternalError, ProgrammingError
 
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
@@ -49,7 +49,8 @@ def drop_emptied(session: Session, staged: Staged) -> Iterator[str]:
         name, table = quote_identifier(column.name), staged.live.quoted
         statement = f"ALTER TABLE {table} DROP COLUMN {name}"
         has_values = session.execute(f"SELECT FROM {table} WHERE num_nulls({name}) = 0 LIMIT 1").rowcount
-        if reason := "it has values that were written later" if has_values else _attempt(session, statement):
+        reason = "it has values that were written later" if has_values else _attempt(session, statement)
+        if reason:
             yield (
                 f"The column {column.name} of {staged.live.name} was kept, because {reason}. It lacks the "
                 "repaired values, accepts NULL, and has lost any identity and foreign keys to it. To drop "
@@ -62,11 +63,6 @@ def _attempt(session: Session, statement: str) -> str:
     try:
         with session.transaction():
             session.execute(statement)
-    except (
-        psycopg.ProgrammingError,
-        psycopg.IntegrityError,
-        psycopg.DataError,
-        psycopg.InternalError,
-    ) as error:
+    except (ProgrammingError, IntegrityError, DataError, InternalError) as error:
         return error_without_values(error)
     return ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from itertools import count
+from itertools import cycle
 
 from jobs.repair.engine.tables.catalog import SOURCE, Reference
 from jobs.repair.engine.tables.errors import LOCK_ERRORS
@@ -15,6 +15,10 @@ from pgbr.postgres.client.connection.session import Session
 
 # Far below the default deadlock_timeout, after which a waiting writer would look for a deadlock.
 BRIEF_WAIT = "50ms"
+AT_ONCE = ("EXCLUSIVE",)
+# A writer that is checking a foreign key passes the weaker lock, and can then finish.
+IN_STEPS = ("SHARE ROW EXCLUSIVE", "EXCLUSIVE")
+ATTEMPTS = (AT_ONCE, AT_ONCE, IN_STEPS, IN_STEPS)  # the lock modes of each attempt, in a cycle
 SET_TIMEOUT = "SELECT set_config('lock_timeout', %s, true)"
 LOCKABLE = f"""
 SELECT {SOURCE.format("c")} FROM pg_class c
@@ -42,11 +46,10 @@ def lock_out_writers(
     tables = _lockable(session, [*oids, *parents])
     closed = _lockable(session, altered)
     deadline = time.monotonic() + seconds
-    for attempt in count():
-        # A writer that is checking a foreign key passes the weaker lock, and can then finish.
-        modes = ("SHARE ROW EXCLUSIVE", "EXCLUSIVE") if attempt % 4 > 1 else ("EXCLUSIVE",)
+    for modes in cycle(ATTEMPTS):
         left = max(1, round((deadline - time.monotonic()) * 1000)) if seconds else 0
-        if (busy := _try_locks(session, tables, closed, modes, f"{left}ms")) is None:
+        busy = _try_locks(session, tables, closed, modes, f"{left}ms")
+        if busy is None:
             break
         if seconds and time.monotonic() >= deadline:
             raise LockTimeout(f"Another session holds a lock on {busy.removeprefix('ONLY ')}.")

@@ -89,7 +89,8 @@ def write_rows(
             _fetching_by_position(session, tables),
         ):
             counts_match = _run_steps(session, steps)
-        if not counts_match or _changed_rows(session, watched) - before > planned:
+        changed = _changed_rows(session, watched) - before
+        if not counts_match or changed > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
     kept = {writer.staged.live.table: writer.undo_keys + writer.skipped_keys for writer in writers}
     kept_access.share_rows(session, kept)
@@ -161,7 +162,8 @@ def load_undo_rows(
     typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in tables[index].columns)
     made = {each: quoted(undo_key(journal, index, each)) for each in SIDES}
     session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {made[side]}")
-    if queries.find_tables(session, [skipped := undo_key(journal, index, side, skipped=True)]):
+    skipped = undo_key(journal, index, side, skipped=True)
+    if queries.find_tables(session, [skipped]):
         last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in made.values())
         rows = f"SELECT pgbr_n + greatest(0, {last}){typed} FROM {quoted(skipped)}"
         session.execute(f"INSERT INTO {destination} {rows}")
@@ -190,15 +192,18 @@ def _changed_rows(session: Session, oids: list[int]) -> int:
 
 class _Writer:
     def __init__(self, staged: Staged, counts: TableReport, journal: Journal, index: int) -> None:
-        self.staged, self.counts = staged, counts
+        self.staged = staged
+        self.counts = counts
         self.undo_keys = [undo_key(journal, index, side) for side in SIDES]
         self.before, self.after = map(quoted, self.undo_keys)
         self.skipped_keys: list[tuple[str, str]] = []
         wanted = {*staged.live.key, *staged.changed, *(column.name for column in staged.changes.dropped)}
         has_generated_key = any(one.generated and one.name in wanted for one in staged.columns)
-        self.whole_rows = bool(counts.inserted or counts.deleted or not staged.live.key or has_generated_key)
+        has_stored_key = bool(staged.live.key) and not has_generated_key
+        self.whole_rows = bool(counts.inserted or counts.deleted) or not has_stored_key
         if journal.generation > 1:  # The columns stay the same, so that skipped rows fit a later generation.
-            wanted, self.whole_rows = set(staged.names), staged.changes.whole_rows
+            wanted = set(staged.names)
+            self.whole_rows = staged.changes.whole_rows
             if counts.conflicts:
                 later = replace(journal, generation=journal.generation + 1)
                 self.skipped_keys = [undo_key(later, index, side, skipped=True) for side in SIDES]
@@ -212,7 +217,8 @@ class _Writer:
         updates = self.staged.planned("update")
         yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {updates} p"
         if self.skipped_keys:
-            staged, (old, new) = self.staged, map(quoted, self.skipped_keys)
+            staged = self.staged
+            old, new = map(quoted, self.skipped_keys)
             rows = f"""SELECT p.pgbr_n, {self._saved("p")} FROM"""
             skipped = f"pgbr_n IN (SELECT pgbr_n FROM {staged.plan} WHERE pgbr_conflict IS NOT NULL)"
             yield f"""{create} {old} AS {rows} {staged.old} p WHERE {skipped}
@@ -221,8 +227,9 @@ class _Writer:
 
     def steps(self) -> Iterator[_Step]:
         """Yield the steps that change this table. Each waits for the one before it."""
-        staged, counts, ready = self.staged, self.counts, "true"
-        live, prefix = staged.live, f"step_{staged.index}"
+        staged, counts, live = self.staged, self.counts, self.staged.live
+        prefix = f"step_{staged.index}"
+        ready = "true"  # Reading the result of an earlier step makes the server finish that first.
         if counts.deleted:
             statement = f"DELETE FROM {live.source} t USING {self._by_position('delete')} WHERE {SAME_ROW}"
             yield _Step(f"{prefix}_d", f"{statement} RETURNING 1", counts.deleted)
