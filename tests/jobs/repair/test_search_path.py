@@ -2,9 +2,15 @@
 
 import re
 
+import psycopg
 import pytest
 
 from jobs.runtime.interface import JobFailed
+from tests.dashboard.management.conftest import call as call
+from tests.jobs.pitr.sources import SHOP
+from tests.jobs.repair.commands import each
+from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.rows import on_14_and_18
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import SUPERUSER
@@ -98,6 +104,18 @@ def test_an_event_trigger_keeps_firing_after_its_function_gets_a_path(shop):
     shop.repair(changes)
     assert shop.state()["t"] == before
     assert "CREATE TABLE" in shop.ask("SELECT tag FROM audit.commands")
+
+
+@pytest.mark.slow
+def test_a_revert_job_prints_the_advice_for_an_event_trigger(repairs):
+    streamed = repairs.start("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    mistake = streamed.commit("DELETE FROM t")
+    with psycopg.connect(streamed.source.superuser_url(SHOP), autocommit=True) as superuser:
+        superuser.execute(EVENT_TRIGGER)
+        failed = repairs.attempt(*each(mistake))
+        superuser.execute(failed.error.split("`")[1])
+    repairs.repair(*each(mistake))
+    assert streamed.run("TABLE t") == [1]
 
 
 def test_the_advised_path_keeps_the_order_of_the_databases_path(shop):
