@@ -18,7 +18,7 @@ from jobs.pitr.recovery.record import record_base_backup
 from jobs.pitr.recovery.replay import Recovered, read_recovered
 from jobs.pitr.recovery.target import RecoveryTarget, describe_cost, plan_route
 from jobs.queue.job import Job
-from jobs.repair.engine.tables.errors import without_values
+from jobs.repair.engine.tables.search_path import explaining_errors
 from jobs.repair.keys.key_history import KeyHistory
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.selections.selection import RepairSelection
@@ -240,7 +240,12 @@ class SourceReader:
         session = lock.open_session(lock.name)
         cancel = partial(sessions.cancel_statement, session)
         try:
-            with closing(session), control.kill_on_stop(cancel), lock.kill_on_loss(cancel), without_values():
+            with (
+                closing(session),
+                control.kill_on_stop(cancel),
+                lock.kill_on_loss(cancel),
+                explaining_errors(session),
+            ):
                 transaction = Transaction(
                     session, loader.flags, lambda: control.stopped() or lock.lost, isolation
                 )

@@ -9,6 +9,7 @@ from jobs.models import RestoreJob
 from jobs.repair.sources.from_period.states import StateLoader
 from jobs.undo import operations
 from tests.jobs.repair.backups import enqueue, failure, recorded, refusal, repair, warned
+from tests.jobs.repair.test_search_path import EVENT_TRIGGER
 from tests.jobs.restore.tables.conftest import backups as backups
 from tests.jobs.restore.tables.conftest import call as call
 from tests.jobs.restore.tables.conftest import folder as folder
@@ -16,6 +17,7 @@ from tests.jobs.restore.tables.conftest import in_a_thread as in_a_thread
 from tests.jobs.restore.tables.conftest import make_live as make_live
 from tests.jobs.restore.tables.conftest import restores as restores
 from tests.jobs.restore.tables.conftest import tool_folders as tool_folders
+from tests.servers import SUPERUSER
 
 SHOP = """
 CREATE TABLE products (id int PRIMARY KEY, price int, stock int, note text);
@@ -54,6 +56,16 @@ def loaded(monkeypatch):
 
     monkeypatch.setattr(StateLoader, "_copy_in", count)
     return counts
+
+
+def test_a_comparison_advises_a_path_for_an_event_trigger(make_live):
+    live = make_live(SHOP)
+    live.run("DELETE FROM parts")
+    live.run(EVENT_TRIGGER, SUPERUSER)
+    error = failure(live, "--table", "parts").error
+    live.run(error.split("`")[1], SUPERUSER)
+    repair(live, "--table", "parts")
+    assert live.ask("SELECT id FROM parts ORDER BY id") == [1, 2]
 
 
 def test_period_keeps_later_writes_and_its_inserts_and_sends_only_differences(make_live, loaded):

@@ -56,8 +56,9 @@ def advised_statements(action):
         (f"{GENERATED} NOT NULL UNIQUE", INSERT),
         (f"{GENERATED} NOT NULL UNIQUE", "UPDATE t SET note = 'wrong'"),
         (DEFAULT, "UPDATE t SET note = 'wrong'"),
+        (DEFAULT, DELETE),
     ],
-    ids=["check", "generated", "unique generated", "generated from another column", "default"],
+    ids=["check", "generated", "unique generated", "generated from another column", "default", "insert"],
 )
 def test_a_function_that_the_repair_does_not_need_is_not_called(shop, definition, mistake, language):
     create(shop, definition, language)

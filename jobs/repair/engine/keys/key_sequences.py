@@ -8,8 +8,9 @@ from typing import NamedTuple
 
 from psycopg import DataError, sql
 
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables.catalog import restricted_tables, same_text
+from jobs.repair.engine.tables.errors import NAME_ERRORS
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, sequence_columns_by_table
 from jobs.restore.tables import sequences
 from jobs.restore.tables.batches import run_together
@@ -226,9 +227,12 @@ def _highest_in_formula(
             AS tried (pgbr_number, value)
         WHERE pgbr_number BETWEEN {first} AND {column.maximum // 2 if limit is None else limit}
         AND {formula} = value AND {following} <> value"""
+    ignored: tuple[type[Exception], ...] = (DataError,)  # The formula need not accept every number.
+    if source is None and not has_rows(session, f"({returning}) r WHERE {column.number('r')} >= {first}"):
+        ignored += NAME_ERRORS  # Nothing suggests that the sequence is behind, so no function has to work.
     numbers = []
     for query in (before_source, in_values):
-        with suppress(DataError), session.transaction():  # The formula need not accept every number.
+        with suppress(*ignored), session.transaction():
             numbers += [int(number) for (number,) in session.execute(query) if number is not None]
     return max(numbers, default=None)
 
