@@ -271,3 +271,11 @@ def test_post_does_not_pass_to_the_user_who_got_an_imported_text_key(repairs):
     shop.run(STRANGER)
     repairs.repair(*origin, "--skip-conflicts")
     assert shop.run(AUTHORS) == ["cy: cy"]
+
+
+def test_sequence_that_was_set_back_passes_the_manual_keys_that_directly_follow_its_own(repairs):
+    shop = repairs.start(SITE)
+    origin = make_mistake(shop, "backup", f"DELETE FROM users; {RESTART}", "users")
+    shop.run(manual(101, 103))
+    repairs.repair(*origin)
+    assert shop.run(SIGN_UP) == [104]

@@ -139,6 +139,7 @@ def _position_for_id(
     """Return a position past the returning IDs that the sequence had issued, and short of manual ones.
 
     The evidence only gives a range for how far it had come. In that range, it stops before the longest gap.
+    If there is none, it goes on to the next gap, because every insert up to there would fail.
     """
     staged, column, first = written
     name = quote_identifier(column.name)
@@ -165,7 +166,8 @@ def _position_for_id(
             FROM (SELECT {lowest} UNION {returning} {in_sight}
                 UNION SELECT {name} FROM {staged.live.source} l WHERE {name} {in_sight}) AS keys (number)
         ) AS gaps (number, free)
-        WHERE number <= {highest} ORDER BY free DESC, number < {first} DESC, number DESC LIMIT 1"""
+        ORDER BY free <= {column.increment}, greatest(number, {highest}),
+            free DESC, number < {first} DESC, number DESC LIMIT 1"""
     with suspended(session, restricted_tables(session, [staged.live.table]), FORCED_ROW_SECURITY):
         ((best, free),) = session.execute(query.encode())
     if source and best < reached < best + free - column.margin:  # No key is near the source's position.
