@@ -18,6 +18,7 @@ from jobs.repair.engine.staging.loading import file_loader, stage
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.column_names import find_qualified
+from jobs.repair.engine.tables.key_columns import named_references
 from jobs.restore.tables import queries
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
@@ -94,7 +95,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         may_hide_rows = (
             bool(policy.adjust_columns and (policy.selector or policy.groups)) and table not in kept
         )
-        if not (is_selected or ((was_emptied or may_hide_rows) and _has_foreign_keys(session, table))):
+        if not (is_selected or ((was_emptied or may_hide_rows) and _has_references(session, table))):
             continue
         staged = stage(session, index, table, load, hints[index])
         staged.has_doubted_keys = was_emptied or staged.live.table.oid in reissued
@@ -110,12 +111,22 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             selected.append(staged)
         else:
             keep_nothing(session, staged)
+    _add_named_references(session, chosen.tables, list(conditions))
     return selected
 
 
-def _has_foreign_keys(session: Session, table: TableChanges) -> bool:
+def _add_named_references(session: Session, tables: Sequence[Staged], reissued: list[int]) -> None:
+    """A column such as user_id must not pass to another user, even without a foreign key."""
+    emptied = [staged.live.table.oid for staged in tables if staged.distrusts_keys]
+    for key in named_references(session, [], reissued + emptied):
+        for staged in tables:
+            if staged.live.table.oid in (key.child.root, key.parent.root):
+                staged.named_references.append(key)
+
+
+def _has_references(session: Session, table: TableChanges) -> bool:
     live = queries.tables_by_oid(session, [table.oid]) or queries.find_tables(session, [table.key])
-    return bool(catalog.references(session, live))
+    return bool(catalog.references(session, live) or named_references(session, [], [one.oid for one in live]))
 
 
 def _find_groups(session: Session, tables: Sequence[Staged], wanted: Sequence[str]) -> list[Group]:

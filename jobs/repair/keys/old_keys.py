@@ -52,7 +52,7 @@ class OldKeys:
                     or _has_rows(rows_file(changes.folder, place, "new"))
                 ):
                     self.exposed.add(table.oid)
-                for link in [*catalog.references(session, [table]), *named_references(session, live)]:
+                for link in [*catalog.references(session, [table]), *named_references(session, [table.oid])]:
                     if link.child.root == table.oid:
                         self._add_parent(session, link, own)
 

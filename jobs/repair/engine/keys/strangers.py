@@ -18,7 +18,7 @@ from jobs.repair.engine.model.changes import PARTS, Changes, ReissuedKeys, rows_
 from jobs.repair.engine.staging.staged import COPY_BYTES, Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Description, Reference, as_text, qualified, same_text
-from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, named_parents, numbered_key
+from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
@@ -179,13 +179,11 @@ def _numbers_in(changes: Changes) -> set[bytes] | None:
 
 def mark_strangers(session: Session, staged: Staged) -> None:
     """Mark the changes that meet a stranger. `conflicts` has the rule for rows that would refer to one."""
-    oid = staged.live.table.oid
-    if staged.strangers and staged.has_inserts:
-        for parent in queries.tables_by_oid(session, list(staged.strangers)):
-            _mark_by_number(session, staged, catalog.describe(session, parent))
-    is_stranger = staged.strangers.get(oid)
+    is_stranger = staged.strangers.get(staged.live.table.oid)
     if not is_stranger:
         return
+    if staged.has_inserts and len(staged.live.key) > 1:
+        _mark_by_number(session, staged, is_stranger)
     is_the_mistakes_row = "false"
     if not staged.changes.is_compared:
         is_the_mistakes_row = f"""EXISTS (SELECT FROM {staged.new} n
@@ -201,21 +199,12 @@ def mark_strangers(session: Session, staged: Staged) -> None:
         AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
 
 
-def _mark_by_number(session: Session, staged: Staged, other: Description) -> None:
-    """Mark the returning rows that have the ID of a stranger in `other`, where no constraint would notice.
-
-    The ID is in a column such as user_id without a foreign key, or in their own key such as (id, created_at).
-    """
-    key = numbered_key(session, other)
-    if key is None or not key.is_plain:
-        return
-    names = [name for oid, name in named_parents(session, staged.live.table.oid) if oid == other.table.oid]
-    reason = reasons.PARENT_REUSED.format(other.name)
-    if other.table == staged.live.table and len(other.key) > 1 and identifies_rows(session, other, key.name):
-        names = [key.name]
-        reason = reasons.REUSED_KEY
-    for name in names:
+def _mark_by_number(session: Session, staged: Staged, is_stranger: str) -> None:
+    """Mark the returning rows whose ID a stranger has, where a key such as (id, created_at) allows both."""
+    live = staged.live
+    key = numbered_key(session, live)
+    if key and key.is_plain and identifies_rows(session, live, key.name):
         session.execute(f"""
-            UPDATE {staged.plan} p SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = 0
-            FROM {other.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
-            AND {key.number("x")} = p.{quote_identifier(name)} AND {staged.strangers[other.table.oid]}""")
+            UPDATE {staged.plan} p SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0
+            FROM {live.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
+            AND {key.number("x")} = {key.number("p")} AND {is_stranger}""")

@@ -178,6 +178,10 @@ class _Round:
             rules += self.child_rules(key)
             rules += self.parent_rules(key)
             rules += self.reuse_rules(key)
+        for staged in self.tables.values():
+            for key in staged.named_references:
+                rules += self.child_rules(key, needs_parent=False)
+                rules += self.reuse_rules(key)
         return rules
 
     def planned(self, staged: Staged, condition: str) -> str:
@@ -214,8 +218,8 @@ class _Round:
         return f"""SELECT unnest(array_agg(pgbr_n)) AS pgbr_n FROM {self.planned(staged, REPLACED)} p
             GROUP BY pgbr_leaf, pgbr_tid HAVING count(*) > 1"""
 
-    def child_rules(self, key: Reference) -> Iterator[Rule]:
-        """Yield the rules for rows that get a reference to a parent, which must be there afterwards."""
+    def child_rules(self, key: Reference, *, needs_parent: bool = True) -> Iterator[Rule]:
+        """Yield the rules for rows that get a reference to a parent, which must be the right one."""
         child, parent = self.tables.get(key.child.root), self.tables.get(key.parent.root)
         columns = key.child.columns
         if child is None or not (child.has_inserts or child.updates_any(columns)):
@@ -240,6 +244,8 @@ class _Round:
         if is_stranger := child.strangers.get(key.parent.root):
             has_stranger = self._exists_untouched(key.parent, f"{matches} AND {is_stranger}")
             yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_stranger}"
+        if not needs_parent:
+            return
         absent = f"NOT {self._exists_untouched(key.parent, matches)}"
         if parent is not None:
             absent += f" AND NOT {self._exists_written(parent, key.parent, matches)}"

@@ -10,7 +10,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
 from jobs.repair.engine.staging.fit import Fit
-from jobs.repair.engine.tables.catalog import Description, LiveColumn, same_text
+from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
@@ -66,6 +66,7 @@ class Staged:
     `adjusted` the counters. `strangers` has that module's conditions for this table and its parents.
     `linked_columns` are in the key or in a foreign key. These fields are set just before the planning:
 
+    - `named_references` are those from or to this table, if the parent's keys may have been reused.
     - `first_values` has SQL for the values that a later column has until it is edited, if those are known.
     - `unknown_columns` get their values only from the INSERT, as from nextval().
     - It `has_repeated_keys` if its rows are older than the key, and some of them share one.
@@ -90,6 +91,7 @@ class Staged:
     has_doubted_keys: bool = False
     distrusts_keys: bool = False
     strangers: dict[int, str] = field(default_factory=dict)
+    named_references: list[Reference] = field(default_factory=list)
     linked_columns: set[str] = field(default_factory=set)
     first_values: dict[str, list[str]] = field(default_factory=dict)
     unknown_columns: set[str] = field(default_factory=set)

@@ -19,6 +19,7 @@ from jobs.restore.tables import queries
 from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD
 from pgbr.util.text import quote_identifier
@@ -51,11 +52,16 @@ SELECT n.nspname::text, s.relname::text, a.attname::text, bool_or({IS_PLAIN}),
     seqcache, seqmax, s.relpersistence = 'p'
 {COLUMN_SEQUENCES} GROUP BY 1, 2, 3, 6, 7, 8, 9, 10, 11 ORDER BY 6
 """
-NAMED_PARENTS = f"""
-SELECT t.oid::bigint, attname::text FROM pg_class c JOIN pg_class t USING (relnamespace)
+BY_NAME = f"""
+SELECT c.oid::bigint, attname::text, t.oid::bigint FROM pg_class c JOIN pg_class t USING (relnamespace)
 JOIN pg_attribute ON attrelid = c.oid AND atttypid = ANY ('{{int2, int4, int8}}'::regtype[])
-WHERE c.oid = %s AND t.oid <> c.oid AND t.relkind IN ('r', 'p')
+WHERE t.oid <> c.oid AND ARRAY[c.relkind, t.relkind] <@ '{{r, p}}' AND NOT c.relispartition
 AND has_table_privilege(t.oid, 'SELECT') AND NOT row_security_active(t.oid) AND {REFERS_BY_NAME}
+"""
+NAMED_REFERENCES = f"""
+{BY_NAME} AND c.oid = ANY (%s::oid[])
+UNION {BY_NAME} AND t.oid = ANY (%s::oid[]) AND {is_not_undo("c.relname")}
+AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid)
 """
 
 
@@ -118,22 +124,25 @@ def numbered_key(session: Session, live: Description) -> SequenceColumn | None:
     return None
 
 
-def named_parents(session: Session, oid: int) -> list[tuple[int, str]]:
-    """Return the OIDs of the tables that a column refers to only by its name, each with that column."""
-    return session.execute(NAMED_PARENTS, [oid]).fetchall()
+def named_parents(session: Session, children: list[int]) -> list[int]:
+    """Return the OIDs of the tables that these refer to only by a column's name."""
+    return [parent for _, _, parent in session.execute(NAMED_REFERENCES, [children, []])]
 
 
-def named_references(session: Session, child: Description) -> list[Reference]:
-    """Return the foreign keys that columns such as user_id would have, to the IDs of their tables."""
+def named_references(session: Session, children: list[int], parents: Sequence[int] = ()) -> list[Reference]:
+    """Return the foreign keys that columns such as user_id would have, from or to the given tables."""
     found = []
-    for oid, name in named_parents(session, child.table.oid):
-        for table in queries.tables_by_oid(session, [oid]):
-            parent = describe(session, table)
-            numbered = numbered_key(session, parent)
-            key = [numbered.name] if numbered else parent.key
-            numbers = [column.name for column in parent.columns if is_number(column.base_type)]
-            if len(key) == 1 and key[0] in numbers:
-                found.append(Reference(name, ["="], [""], _end(child, [name]), _end(parent, key)))
+    for child_oid, name, parent_oid in session.execute(
+        NAMED_REFERENCES, [children, list(parents)]
+    ).fetchall():
+        tables = {table.oid: table for table in queries.tables_by_oid(session, [child_oid, parent_oid])}
+        parent = describe(session, tables[parent_oid])
+        numbered = numbered_key(session, parent)
+        key = [numbered.name] if numbered else parent.key
+        numbers = [column.name for column in parent.columns if is_number(column.base_type)]
+        if len(key) == 1 and key[0] in numbers:
+            child = Description(tables[child_oid], [], None)
+            found.append(Reference(name, ["="], [""], _end(child, [name]), _end(parent, key), ["="]))
     return found
 
 

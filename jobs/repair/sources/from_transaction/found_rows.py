@@ -96,9 +96,7 @@ class FoundRows:
 
 def with_parents(session: Session, tables: list[int]) -> list[int]:
     """Return the given tables, and all that they refer to by foreign keys or by a column's name."""
-    members = list(tables)
-    for table in tables:
-        members += [parent for parent, _ in named_parents(session, table)]
+    members = tables + named_parents(session, tables)
     return [oid for (oid,) in session.execute(WITH_PARENTS, [members])]
 
 
