@@ -4,6 +4,7 @@ import pytest
 
 from tests.jobs.repair.rows import on_14_and_18
 from tests.jobs.repair.rows import shop as shop
+from tests.servers import SUPERUSER
 
 TYPES = """CREATE TYPE pair AS (x int, y text); CREATE DOMAIN tags AS text[];
 CREATE DOMAIN positive AS int DEFAULT 1 CHECK (VALUE > 0)"""
@@ -72,3 +73,35 @@ def test_defaults_that_vary_are_no_edits_and_draw_no_number(shop):
     shop.repair(changes)
     assert shop.ask("SELECT uid FROM t") == []
     assert shop.ask("SELECT last_value FROM t_number_seq") == [2]
+
+
+def test_row_returns_although_the_role_may_not_name_the_schema_of_a_later_default(shop):
+    shop.run("CREATE TABLE t (uid int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    changes = shop.mistake("DELETE FROM t")
+    shop.run(
+        """CREATE SCHEMA extensions;
+        CREATE FUNCTION extensions.new_id() RETURNS uuid RETURN gen_random_uuid();
+        ALTER TABLE t ADD public_id uuid DEFAULT extensions.new_id()""",
+        SUPERUSER,
+    )
+    shop.repair(changes)
+    assert shop.ask("SELECT uid FROM t") == [1]
+
+
+def test_row_is_deleted_although_a_later_default_fails_without_a_search_path(shop):
+    shop.run("CREATE TABLE t (uid int PRIMARY KEY)")
+    changes = shop.mistake("INSERT INTO t VALUES (1)")
+    shop.run("""CREATE FUNCTION noise() RETURNS text LANGUAGE sql AS 'SELECT md5(random()::text)';
+        CREATE FUNCTION token() RETURNS text LANGUAGE sql AS 'SELECT left(noise(), 8)';
+        ALTER TABLE t ADD token text DEFAULT token()""")
+    shop.repair(changes)
+    assert shop.ask("SELECT uid FROM t") == []
+
+
+def test_update_is_reverted_although_the_default_of_a_skipped_row_needs_a_setting(shop):
+    shop.run("CREATE TABLE t (uid int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+    changes = shop.mistake("DELETE FROM t WHERE uid = 1; UPDATE t SET v = 'x'")
+    shop.run("""ALTER TABLE t ADD who text; ALTER TABLE t ALTER who SET DEFAULT current_setting('app.user');
+        INSERT INTO t VALUES (1, 'c', 'me')""")
+    shop.repair(changes, skip_conflicts=True)
+    assert shop.ask("SELECT v FROM t ORDER BY uid") == ["c", "b"]

@@ -5,7 +5,9 @@ PostgreSQL evaluates the defaults, and also decides which of them can be evaluat
 
 from __future__ import annotations
 
-from psycopg import errors
+from contextlib import suppress
+
+from psycopg import DataError, InternalError, ProgrammingError
 
 from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables.catalog import LiveColumn
@@ -15,6 +17,8 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+# A default can also fail here because it needs a setting, or a schema that the role may not name.
+PROBE_ERRORS = (ProgrammingError, DataError, InternalError)
 # ADD COLUMN stores the value of the existing rows with each partition, until that is rewritten.
 STORED_VALUES = """
 SELECT array_agg(DISTINCT quote_literal(array_to_string(attmissingval, ''))) FILTER (WHERE atthasmissing),
@@ -64,21 +68,20 @@ def fill_defaults(session: Session, staged: Staged) -> None:
 
 def _is_stable(session: Session, column: LiveColumn) -> bool:
     """Return whether a default gives all rows of a statement one value, which ADD COLUMN then stores."""
-    with session.transaction(force_rollback=True):
+    with suppress(*PROBE_ERRORS), session.transaction(force_rollback=True):
         session.execute(f"""
             CREATE TEMPORARY TABLE pgbr_probe ();
             ALTER TABLE pg_temp.pgbr_probe ADD value {column.base_type} DEFAULT {column.default}""")
         return has_rows(
             session, "pg_attribute WHERE attrelid = 'pg_temp.pgbr_probe'::regclass AND atthasmissing"
         )
+    return False
 
 
 def _is_immutable(session: Session, column: LiveColumn) -> bool:
     """Return whether a default always gives the same value, as a generated column must."""
     definition = f"{column.base_type}{column.collate} GENERATED ALWAYS AS ({column.default}) STORED"
-    try:
-        with session.transaction(force_rollback=True):
-            session.execute(f"CREATE TEMPORARY TABLE pgbr_probe (value {definition})")
-    except errors.InvalidObjectDefinition:
-        return False
-    return True
+    with suppress(*PROBE_ERRORS), session.transaction(force_rollback=True):
+        session.execute(f"CREATE TEMPORARY TABLE pgbr_probe (value {definition})")
+        return True
+    return False
