@@ -68,7 +68,7 @@ class KeyHistory:
         if key := numbered_key(session, live):
             facts = self._collected.get(live.table.oid) or self._facts(session, live, key, changes, later)
             position = position_in(changes.sequences, key)
-            if position is not None:
+            if position is not None and facts.shows_numbers:
                 highest = f"SELECT max({key.number('l')}) FROM {old_rows} l WHERE {is_issued(key, position)}"
                 facts = replace(facts, source_key=min(_number(session, highest), position))
         return replace(facts, has_truncated_partition=any(part in self.truncated for part in parts))
@@ -79,7 +79,7 @@ class KeyHistory:
         if key is None:
             return Facts()
         facts = self._facts(session, live, key, old.changes)
-        if _shows_its_number(session, key, facts.now):
+        if facts.shows_numbers:
             set_backs = self.log.set_backs(session, key, is_restored=facts.restored_to is not None)
             facts = replace(facts, old_keys=_relevant_keys(old, live, key, facts, set_backs))
         passed = passed_numbers(facts)
@@ -112,8 +112,9 @@ class KeyHistory:
         has_gap = not (log.is_complete and key.is_logged)
         is_replaced = self.is_replaced(live.table, changes.source)
         now = sequences.last_issued(session, key.sequence) if later is None else position_in(later, key)
-        if now is None:  # It is unreadable, so it may have reached any key.
-            now = key.maximum
+        is_readable = now is not None
+        now = key.maximum if now is None else now
+        shows_numbers = _shows_its_number(session, key, now)
 
         estimate = position_in(changes.estimated, key)
         position = position_in(changes.sequences, key) if estimate is None else estimate
@@ -122,8 +123,8 @@ class KeyHistory:
         then = Range(now, now)
         source_key = None
         if position is not None and is_known:
-            source_key = log.lowest_position(key, position)
-            then = Range(source_key, position)
+            then = Range(log.lowest_position(key, position), position)
+            source_key = then.lowest if shows_numbers else then.highest
 
         set_backs = log.set_backs(session, key, is_restored=is_replaced)
         restored_to = None
@@ -131,6 +132,8 @@ class KeyHistory:
             restored_to = self._restored_position(session, live, key, set_backs, position)
         else:
             then = log.narrow(key, then, now, is_known=is_known and estimate is None)
+        if not is_readable:  # Nothing shows which numbers it has passed since.
+            then = Range(now, now)
         if later is not None and self.period_end:
             set_backs = {one for one in set_backs if not one.time or one.time <= self.period_end}
         return Facts(
@@ -145,6 +148,7 @@ class KeyHistory:
             was_advised=any(is_advanced_by(statement, key.sequence) for statement in self.advised),
             has_gap=has_gap,
             numbers_repeat=_numbers_repeat(session, live, key),
+            shows_numbers=shows_numbers,
             is_integer=any(one.name == key.name and one.base_type in INTEGER_BITS for one in live.columns),
         )
 

@@ -17,7 +17,7 @@ from jobs.repair.engine.tables.key_columns import SequenceColumn, named_referenc
 from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session
 
-INTEGER = re.compile(rb"\A(-?[0-9]{1,19})\Z")
+INTEGER = re.compile(rb"\A(-?[0-9]{1,19})(\.0*)?\Z")
 LAST_NUMBER = re.compile(rb"([0-9]{1,19})[^0-9]*\Z")  # as in `SequenceColumn.number`
 
 
@@ -45,12 +45,9 @@ class OldKeys:
                 live = catalog.describe(session, table)
                 own = _Holder(place, {column.name: column.name for column in live.columns})
                 self.holders[table.oid].append(own)
-                # If a transaction only deleted rows, a unique index notices that a key was taken.
-                if (
-                    changed.is_compared
-                    or changes.is_set
-                    or _has_rows(rows_file(changes.folder, place, "new"))
-                ):
+                # If a transaction only deleted rows, a key of one column notices that its number was taken.
+                has_new_rows = _has_rows(rows_file(changes.folder, place, "new"))
+                if changed.is_compared or changes.is_set or has_new_rows or len(live.key) > 1:
                     self.exposed.add(table.oid)
                 for link in [*catalog.references(session, [table]), *named_references(session, [table.oid])]:
                     if link.child.root == table.oid:

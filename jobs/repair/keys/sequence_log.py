@@ -103,7 +103,7 @@ class SequenceLog:
             return source
         lowest = source - key.margin
         for start in self.starts.get(key.filenode, []):
-            if start.was_open and start.is_called and start.highest_before is None:
+            if start.was_open and start.is_called and not start.was_set:
                 lowest = min(lowest, start.value)  # The inserts of an open transaction may have begun there.
         return lowest
 
@@ -156,7 +156,7 @@ class SequenceLog:
             return then
         lowest, highest = then
         first = self.starts[key.filenode][0]
-        if first.may_be_set and first.highest_before is not None:  # It was set, and unused until the source.
+        if first.was_set:  # Its next use would have been logged.
             return Range(first.last_issued, first.last_issued)
         # The first nextval() that is logged after the source shows from where the sequence went on.
         if first.next_commit_at is None or first.was_open:

@@ -33,8 +33,8 @@ that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applie
 ==  ======================================================================  ================================
 
 Except in row 1, a key is in doubt only once the sequence has reached it. If row 3 applies more than once, the
-sequence may have reached all that it ever passed. A live row with such a key is still the old row if their
-identifying columns agree.
+sequence may have reached all that it ever passed. If the keys do not show their numbers, any doubt covers all
+of them. A live row with a key in doubt is still the old row if their identifying columns agree.
 
 Whether the table was reset
 ---------------------------
@@ -105,6 +105,7 @@ class Facts:
     # A deleted key is in use again, rows are just ahead of the sequence, or someone has set it ahead.
     has_signs_of_import: bool = False
     numbers_repeat: bool = False  # as in the key (year, number)
+    shows_numbers: bool = True  # as 42 and INV-42 do, unlike 42/2027 or a hash
     is_integer: bool = True
     restores_columns: bool = False
 
@@ -132,6 +133,9 @@ def judge(facts: Facts) -> Verdict:
     reached = facts.now
     if len(_harmful_set_backs(facts)) > 1:
         reached = highest_position(facts)
+    if doubt and not facts.shows_numbers:
+        doubt = Doubt(doubt.reason, ALL_KEYS)
+        reached = NO_LIMIT
     return Verdict(doubt, reached, _is_reset(facts))
 
 
@@ -149,7 +153,7 @@ def highest_position(facts: Facts) -> int:
 
 def passed_numbers(facts: Facts) -> range:
     """Return the numbers that the sequence may have issued since the source, if it never went back."""
-    return range(facts.then.lowest + facts.increment, facts.now + 1, facts.increment)
+    return range(facts.now, facts.then.lowest, -facts.increment)
 
 
 def _doubts(facts: Facts) -> Iterator[Doubt]:

@@ -24,7 +24,8 @@ class Start:
     """A position from which a sequence went on. Its next record, if any, has the value `following`.
 
     `next_commit_at` is the time of the first commit that may have used it, unless that preceded the search.
-    It `may_be_set` unless it is known to be above the file's previous record, and that was in use.
+    It `may_be_set` unless it is known to be above the file's previous record, and that was in use. It
+    `was_set` if the previous record shows that nextval() cannot have written it.
     `was_open` says that its transaction was still open at the time `since` of `starts_since`.
     `highest_before` is the highest value of the file's earlier records, if any were read.
     """
@@ -35,6 +36,7 @@ class Start:
     following_lsn: int | None = None
     next_commit_at: datetime | None = None
     may_be_set: bool = True
+    was_set: bool = False
     was_open: bool = False
     highest_before: int | None = None
 
@@ -82,8 +84,8 @@ class _Positions:
             previous.following = position.value
             previous.following_lsn = lsn
             position.highest_before = max(previous.value, previous.highest_before or previous.value)
-            is_rise = previous.is_called and position.is_called and position.value > previous.value
-            position.may_be_set = not is_rise
+            position.was_set = not position.is_called or position.value <= previous.value
+            position.may_be_set = position.was_set or not previous.is_called
         if not (self.is_reached and previous):
             self.starts[file] = [position]
         elif position.may_be_set:

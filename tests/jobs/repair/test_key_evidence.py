@@ -180,3 +180,69 @@ def test_sequence_that_was_created_between_the_commits_casts_no_doubt(repairs):
     shop.run("UPDATE teams SET name = 'renamed'")
     repairs.repair(*each(first, last))
     assert shop.run("SELECT plan FROM teams") == ["free"]
+
+
+@pytest.mark.parametrize(("written", "authors"), [("before", ["a: ann"]), ("after", ["a: seed"])])
+def test_post_without_a_foreign_key_keeps_the_user_for_whom_it_was_written(repairs, written, authors):
+    post = "INSERT INTO posts VALUES ('a', 1)"
+    shop = repairs.start(SITE.replace("REFERENCES users", "") + "UPDATE users SET name = 'ann'")
+    if written == "before":
+        shop.run(post)
+    mistake = shop.commit("TRUNCATE users RESTART IDENTITY; INSERT INTO users (name) VALUES ('seed')")
+    if written == "after":
+        shop.run(post)
+    repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run(AUTHORS) == authors
+
+
+@pytest.mark.parametrize("kind", ["transaction", "backup"])
+@pytest.mark.parametrize(
+    ("key_type", "default"),
+    [
+        ("numeric(12, 2)", "nextval('s')"),
+        ("bigint", "10000 + nextval('s')"),
+        ("text", "nextval('s') || '/2027'"),
+    ],
+    ids=["scale", "offset", "suffix"],
+)
+def test_post_does_not_pass_to_a_new_user_whose_key_is_not_the_bare_number(repairs, kind, key_type, default):
+    shop = repairs.start(f"""
+        CREATE SEQUENCE s;
+        CREATE TABLE users (id {key_type} PRIMARY KEY DEFAULT {default}, name text);
+        CREATE TABLE posts (title text PRIMARY KEY, user_id {key_type} REFERENCES users);
+        INSERT INTO users (name) SELECT 'u' || n FROM generate_series(1, 100) n;
+        INSERT INTO posts SELECT name, id FROM users WHERE name IN ('u99', 'u100')""")
+    origin = make_mistake(shop, kind, "DELETE FROM posts", "posts")
+    shop.run(f"DELETE FROM users WHERE name = 'u100'; SELECT setval('s', 99); {STRANGER}")
+    repairs.repair(*origin, "--skip-conflicts")
+    assert shop.run(AUTHORS) == ["u99: u99"]
+
+
+def test_system_row_causes_no_conflict_if_the_sequence_is_unreadable(repairs):
+    shop = repairs.start(SITE + SYSTEM_USER + "REVOKE SELECT, UPDATE ON SEQUENCE users_id_seq FROM app")
+    origin = make_mistake(shop, "time", "UPDATE users SET plan = 'oops'", "users")
+    shop.run("UPDATE users SET name = 'renamed'")
+    repairs.repair(*origin, "--column=plan")
+    assert shop.run(PLANS) == ["free"]
+
+
+def test_deleted_row_does_not_return_beside_one_that_got_its_id_in_a_longer_key(repairs):
+    shop = repairs.start("""
+        CREATE TABLE events (id serial, day int, PRIMARY KEY (id, day)) PARTITION BY LIST (day);
+        CREATE TABLE all_events PARTITION OF events DEFAULT;
+        INSERT INTO events (day) SELECT 1 FROM generate_series(1, 100)""")
+    mistake = shop.commit("DELETE FROM events WHERE id > 98")
+    shop.run("SELECT setval('events_id_seq', 99); INSERT INTO events (day) VALUES (2)")
+    repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run("SELECT day FROM events WHERE id > 98 ORDER BY id") == [1, 2]
+
+
+def test_imported_key_is_in_doubt_after_the_first_use_of_a_restarted_sequence(repairs):
+    shop = repairs.start("SELECT")
+    shop.run(f"{SITE} SELECT setval('users_id_seq', 101, false); INSERT INTO users DEFAULT VALUES")
+    shop.run("INSERT INTO users VALUES (102, 'ann'); INSERT INTO posts VALUES ('ann', 102)")
+    shop.admin("CHECKPOINT")
+    mistake = shop.commit("DELETE FROM posts; DELETE FROM users WHERE id = 102")
+    shop.run(STRANGER)
+    repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
+    assert shop.run(AUTHORS) == []

@@ -25,6 +25,7 @@ ROWS = [
     (3, {"set_backs": [102], "old_keys": [103]}, (Reason.SET_BACK, 102)),
     (3, {"set_backs": [102], "old_keys": [5000], "ever_passed": None}, (Reason.SET_BACK, 102)),
     (3, {"set_backs": [99, 40], "restored_to": 90}, (Reason.SET_BACK, 40)),
+    (3, {"set_backs": [99], "shows_numbers": False}, (Reason.SET_BACK, ALL_KEYS)),
     (4, {"was_advised": True}, (Reason.BEHIND, ALL_KEYS)),
     (5, {"now": 3, "has_gap": True}, (Reason.BEHIND, ALL_KEYS)),
     (5, {"now": 3, "set_backs": [99]}, (Reason.BEHIND, ALL_KEYS)),
@@ -43,7 +44,7 @@ ROWS = [
     (10, {"old_keys": [101]}, None),
     (10, {"has_signs_of_import": True}, None),
     (10, {"now": 90, "source_key": 90, "old_keys": [], "has_gap": True}, None),
-    (10, {**IMPORTED, "increment": 2, "old_keys": [51]}, None),
+    (10, {**IMPORTED, "increment": 2, "now": 60, "old_keys": [51]}, None),
     (10, {"set_backs": [0], "now": 3, "was_advised": True, "numbers_repeat": True}, None),
 ]
 RESTARTED = {"now": 3, "set_backs": [0]}
@@ -64,6 +65,7 @@ def test_every_row_of_the_table_is_tested():
     [
         (RESTARTED, 3),
         ({"now": 3, "set_backs": [0, 100]}, 3),
+        ({**RESTARTED, "shows_numbers": False}, NO_LIMIT),
         ({"now": 3, "set_backs": [0, 0]}, 133),
         ({"now": 3, "set_backs": [0, 0], "ever_passed": None}, NO_LIMIT),
     ],

@@ -180,8 +180,8 @@ class _Round:
             rules += self.reuse_rules(key)
         for staged in self.tables.values():
             for key in staged.named_references:
-                rules += self.child_rules(key, needs_parent=False)
-                rules += self.reuse_rules(key)
+                rules += self.child_rules(key, is_enforced=False)
+                rules += self.reuse_rules(key, is_enforced=False)
         return rules
 
     def planned(self, staged: Staged, condition: str) -> str:
@@ -218,7 +218,7 @@ class _Round:
         return f"""SELECT unnest(array_agg(pgbr_n)) AS pgbr_n FROM {self.planned(staged, REPLACED)} p
             GROUP BY pgbr_leaf, pgbr_tid HAVING count(*) > 1"""
 
-    def child_rules(self, key: Reference, *, needs_parent: bool = True) -> Iterator[Rule]:
+    def child_rules(self, key: Reference, *, is_enforced: bool = True) -> Iterator[Rule]:
         """Yield the rules for rows that get a reference to a parent, which must be the right one."""
         child, parent = self.tables.get(key.child.root), self.tables.get(key.parent.root)
         columns = key.child.columns
@@ -244,7 +244,7 @@ class _Round:
         if is_stranger := child.strangers.get(key.parent.root):
             has_stranger = self._exists_untouched(key.parent, f"{matches} AND {is_stranger}")
             yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_stranger}"
-        if not needs_parent:
+        if not is_enforced:
             return
         absent = f"NOT {self._exists_untouched(key.parent, matches)}"
         if parent is not None:
@@ -279,13 +279,16 @@ class _Round:
             rows += f" AND p.pgbr_n IN (SELECT pgbr_n FROM {parent.new})"
         yield parent, reason, f"{rows} AND {self._exists_written(child, key.child, is_child)}"
 
-    def reuse_rules(self, key: Reference) -> Iterator[Rule]:
+    def reuse_rules(self, key: Reference, *, is_enforced: bool = True) -> Iterator[Rule]:
         """Yield the rules that keep a child from passing to another parent with the same key."""
         parent, child = self.tables.get(key.parent.root), self.tables.get(key.child.root)
         if parent is None or not parent.distrusts_keys:
             return
         # A child that the repair leaves alone was written for the new parent, which must therefore stay.
-        has_child = self._exists_untouched(key.child, key.matches("l", "x"))
+        is_child = key.matches("l", "x")
+        if not is_enforced:  # The old parent's children can outlive it.
+            is_child += " AND age(x.xmin) <= age(l.xmin)"
+        has_child = self._exists_untouched(key.child, is_child)
         replaced = f"""SELECT pgbr_n FROM {self.planned(parent, "pgbr_action = 'update'")} p
             JOIN {parent.displaced} USING (pgbr_n)
             JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}"""
