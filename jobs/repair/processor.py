@@ -220,7 +220,7 @@ class _Run:
     def _check_older_preview(self, changes: Changes, lock: TargetLock, evidence: KeyEvidence) -> Changes:
         """Read the source again for the evidence that the preview lacks, and refuse if keys were reissued.
 
-        The preview has then taken strangers for the old rows, so the user has not seen the conflicts.
+        The preview has then taken new rows with reused keys for the old ones, and has shown no conflicts.
         """
         try:
             if isinstance(self.order.source, Transactions):

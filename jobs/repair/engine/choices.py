@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jobs.repair.engine.keys import reused_keys, strangers
+from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.model.changes import Changes, TableChanges, rows_file
 from jobs.repair.engine.model.report import CommonValue, Group
-from jobs.repair.engine.planning import counters, groups, staying
+from jobs.repair.engine.planning import counters, groups, remaining_inserts
 from jobs.repair.engine.planning.combining import combine_changes
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.planning.selecting import keep_nothing
@@ -68,7 +68,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         if staged.is_set:
             combine_changes(session, staged, policy.keep_columns)
         _refuse_second_time(staged, policy)
-        staying.find_similar(session, staged)
+        remaining_inserts.find_similar(session, staged)
     return chosen
 
 
@@ -85,7 +85,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         named_tables=policy.named_tables, is_set=changes.is_set, discard_edits=policy.discard_edits
     )
     hints = hints_by_table(changes, policy.map_columns, common)
-    conditions = {} if policy.trust_keys else strangers.load_conditions(session, changes)
+    conditions = {} if policy.trust_keys else reissued_keys.load_conditions(session, changes)
     reissued = {keys.oid for keys in changes.reissued}
     for index, table in enumerate(changes.tables):
         if table not in named:
@@ -99,14 +99,14 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             continue
         staged = stage(session, index, table, load, hints[index])
         staged.has_doubted_keys = was_emptied or staged.live.table.oid in reissued
-        staged.strangers = conditions
+        staged.reused_key_conditions = conditions
         chosen.tables.append(staged)
         if was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)
         if may_hide_rows:
             counters.remember_rows(session, staged)
         if rows_file(changes.folder, index, "staying").exists():
-            staying.load(session, staged, load)
+            remaining_inserts.load(session, staged, load)
         if is_selected:
             selected.append(staged)
         else:

@@ -16,17 +16,17 @@ from functools import partial
 from jobs.repair.engine.choices import Chosen, stage_chosen
 from jobs.repair.engine.explaining import advice_facts, edited_keys
 from jobs.repair.engine.explaining.cautions import (
-    mixed_cautions,
+    interleaved_cautions,
     overlap_cautions,
     plan_cautions,
 )
 from jobs.repair.engine.explaining.skipped import with_skipped
-from jobs.repair.engine.keys import reused_keys, strangers
+from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.keys.key_sequences import advancing_statement, positions_to_reach
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
-from jobs.repair.engine.planning import counters, groups, staying, violations
+from jobs.repair.engine.planning import counters, groups, remaining_inserts, violations
 from jobs.repair.engine.planning.conflicts import MAX_ROUNDS, find_conflicts, find_repeated_keys
 from jobs.repair.engine.planning.matching import matching_statements
 from jobs.repair.engine.planning.partition_moves import mark_moved
@@ -252,7 +252,7 @@ def _planned(
         for staged in tables:
             mark_moved(session, staged)
             reused_keys.mark_reused(session, staged)
-            strangers.mark_strangers(session, staged)
+            reissued_keys.mark_reissued(session, staged)
             if policy.trust_keys and staged.has_doubted_keys and staged.changes.is_compared:
                 reused_keys.forget_present_rows(session, staged)
         counters.mark_partly_back(session, tables, references)
@@ -308,7 +308,7 @@ def _with_samples(
             samples += advice_facts.conflicting_samples(session, staged, report)
         samples += own
         if counts.inserted:
-            samples += staying.samples(session, staged)
+            samples += remaining_inserts.samples(session, staged)
     return replace(report, samples=samples)
 
 
@@ -331,7 +331,7 @@ def _refuse_conflicts(
             session, tables, replace(report, warnings=[*report.warnings, skipped]), is_pending=False
         )
     report.needed.extend(advice_facts.needed_tables(session, tables, report))
-    advice = " ".join([*Advice(report).sentences(), *mixed_cautions(report.conflicts)])
+    advice = " ".join([*Advice(report).sentences(), *interleaved_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
     raise HasConflicts(message, _with_samples(session, tables, report))
 

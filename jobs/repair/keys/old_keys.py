@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from jobs.repair.engine.keys.strangers import key_references
+from jobs.repair.engine.keys.reissued_keys import key_references
 from jobs.repair.engine.model.changes import Changes, Part, rows_file
 from jobs.repair.engine.staging.fit import live_tables
 from jobs.repair.engine.tables import catalog

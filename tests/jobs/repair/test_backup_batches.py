@@ -3,7 +3,7 @@
 import pytest
 
 from jobs.repair.checks import disk_check
-from jobs.repair.engine.keys import strangers
+from jobs.repair.engine.keys import reissued_keys
 from jobs.repair.sources.from_backup import added_rows, batches
 from jobs.repair.sources.from_backup.progress import ComparisonProgress
 from jobs.restore.tables.transaction import Transaction
@@ -135,12 +135,12 @@ def test_condition_on_an_integer_sends_few_rows_and_keeps_the_checks(make_live, 
 
 
 def test_only_the_digests_of_the_needed_parents_are_loaded(make_live, monkeypatch):
-    monkeypatch.setattr(strangers, "MAX_WHOLE_BYTES", 0)
+    monkeypatch.setattr(reissued_keys, "MAX_WHOLE_BYTES", 0)
     live = make_live(BANK)
     live.run("""DELETE FROM accounts WHERE id >= 1900; DELETE FROM entries WHERE account_id = 1500;
         SELECT setval('accounts_id_seq', 1899); INSERT INTO accounts (owner) VALUES ('a stranger')""")
     loaded = []
-    load = strangers.load_conditions
+    load = reissued_keys.load_conditions
 
     def counted(session, changes):
         conditions = load(session, changes)
@@ -148,7 +148,7 @@ def test_only_the_digests_of_the_needed_parents_are_loaded(make_live, monkeypatc
         loaded.extend(session.execute(f"SELECT count(digests) FROM pgbr_digests_{reissued.oid}").fetchone())
         return conditions
 
-    monkeypatch.setattr(strangers, "load_conditions", counted)
+    monkeypatch.setattr(reissued_keys, "load_conditions", counted)
     sizes = watch_disk(live, monkeypatch)
     repair(live, "--table=entries", "--where=account_id=1500", "--where=account_id=1900", "--skip-conflicts")
     assert live.ask("SELECT account_id FROM entries WHERE account_id IN (1500, 1900)") == [1500]

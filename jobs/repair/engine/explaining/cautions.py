@@ -9,7 +9,7 @@ from jobs.repair.engine.explaining import edited_keys
 from jobs.repair.engine.keys import reused_keys
 from jobs.repair.engine.model.changes import Changes, describe_reasons
 from jobs.repair.engine.model.report import Conflict, Group, RepairReport, TableReport
-from jobs.repair.engine.planning import counters, staying
+from jobs.repair.engine.planning import counters, remaining_inserts
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging import edits
 from jobs.repair.engine.staging.staged import Staged
@@ -47,9 +47,9 @@ def plan_cautions(
     session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy, changes: Changes
 ) -> Iterator[str]:
     """Yield the warnings about the finished plans."""
-    yield from mixed_cautions(report.conflicts)
+    yield from interleaved_cautions(report.conflicts)
     has_key_conflicts = any("trust_keys" in conflict.choices for conflict in report.conflicts)
-    if has_key_conflicts and any(staged.strangers for staged in tables):
+    if has_key_conflicts and any(staged.reused_key_conditions for staged in tables):
         yield REISSUED.format(describe_reasons(changes.reissued))
     if report.doubted:
         yield DOUBTED.format(format_names(report.doubted))
@@ -93,7 +93,7 @@ def _identity_cautions(
         yield from reused_keys.replacement_warnings(session, staged)
     yield from edited_keys.warnings(session, staged, counts)
     if counts.inserted:
-        yield from staying.warnings(session, staged)
+        yield from remaining_inserts.warnings(session, staged)
     if counts.has_changes and name in policy.repaired_before:
         yield (
             f"Job {policy.repaired_before[name]} has already repaired {name} for some of the same time. Rows "
@@ -127,8 +127,8 @@ def _table_cautions(session: Session, staged: Staged, counts: TableReport, trigg
             yield f"{column.name} of {live.name} is a floating-point number, so adjusting it may round it."
 
 
-def mixed_cautions(conflicts: Sequence[Conflict]) -> Iterator[str]:
-    if tables := {conflict.table for conflict in conflicts if conflict.is_mixed}:
+def interleaved_cautions(conflicts: Sequence[Conflict]) -> Iterator[str]:
+    if tables := {conflict.table for conflict in conflicts if conflict.is_interleaved}:
         yield (
             f"Other transactions changed some of the same rows of {format_names(tables)} in between. If you "
             "skip those rows, their transactions are reverted only in part. To take back at least their "

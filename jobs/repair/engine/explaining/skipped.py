@@ -52,9 +52,9 @@ def _query(staged: Staged, max_rows: int, max_bytes: int) -> str:
     return f"""
         WITH skipped AS (
             SELECT pgbr_n, COALESCE(p.pgbr_action, 'none') AS action,
-                COALESCE(p.pgbr_conflict, {sql.quote(reasons.MIXED)}) AS reason,
+                COALESCE(p.pgbr_conflict, {sql.quote(reasons.INTERLEAVED)}) AS reason,
                 {cells} AS cells
-            FROM {staged.plan} p FULL JOIN {staged.mixed} m USING (pgbr_n)
+            FROM {staged.plan} p FULL JOIN {staged.interleaved} m USING (pgbr_n)
             LEFT JOIN {staged.old} o USING (pgbr_n)
             WHERE p.pgbr_conflict IS NOT NULL OR p.pgbr_n IS NULL ORDER BY 1 LIMIT {max_rows}
         ), measured AS (
@@ -66,7 +66,7 @@ def _query(staged: Staged, max_rows: int, max_bytes: int) -> str:
 
 def _without_stale_values(staged: Staged, cells: str) -> str:
     """Keep only the key of a row that others may have changed after its only known old form."""
-    stale = f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_origin = 'unread' AND pgbr_mixed"
+    stale = f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_origin = 'unread' AND pgbr_interleaved"
     key = [
         f"({cells})[{place}]" if name in staged.live.key else "NULL"
         for place, name in enumerate(staged.names, 1)

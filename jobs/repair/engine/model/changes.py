@@ -10,8 +10,8 @@ split these changes by transaction. An earlier release reads only the first of t
 
 - "mixed" has the numbers of the rows that other transactions changed too. They may be in no other file.
 - "commits" has a line for each change: its number, its row's number, the LSN of its commit, whether the row
-  is mixed, and its origin. That is "states" for a row's only change, "wal" for one in the next two files, and
-  "unread" for all changes of a row together, if the WAL lacks some of their values.
+  is among those, and its origin. That is "states" for a row's only change, "wal" for one in the next two
+  files, and "unread" for all changes of a row together, if the WAL lacks some of their values.
 - "own_old" and "own_new" have the form of "old" and "new".
 
 Two more can have rows that are not reverted: "staying" has inserted rows to show, and "displaced" has the
@@ -125,7 +125,7 @@ class ReissuedKeys:
     """The keys of the live table `oid` whose numbers come `after` a position may name other rows now.
 
     Unless the table `was_truncated`, that holds only up to the sequence's present position, or up to one that
-    it had `reached`. With `groups`, there is a file of digests, as `jobs.repair.engine.keys.strangers`
+    it had `reached`. With `groups`, there is a file of digests, as `jobs.repair.engine.keys.reissued_keys`
     describes. The default `reason` is for previews up to 1.4.0, which stored none.
     """
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-MIXED = "also changed by another transaction between the selected ones"
-BOTH_CHANGED = MIXED + ", in {}"
-EDITED_AND_DELETED = MIXED + ", so bringing it back loses the edit of {}"
+INTERLEAVED = "also changed by another transaction between the selected ones"
+BOTH_CHANGED = INTERLEAVED + ", in {}"
+EDITED_AND_DELETED = INTERLEAVED + ", so bringing it back loses the edit of {}"
 AMBIGUOUS = "the conditions match its selected changes together, but not each of them"
 RELOADED = "one selected transaction deleted it, and another inserted it with other values"
 UNREAD = "several selected transactions changed it, and the WAL lacks the values in between"
@@ -46,7 +46,7 @@ TRUST = Remedy(
     "You can skip them until then.",
 )
 REMEDIES = {
-    MIXED: Remedy("Revert fewer transactions at a time, or select the columns in a period.", ""),
+    INTERLEAVED: Remedy("Revert fewer transactions at a time, or select the columns in a period.", ""),
     EDITED_AND_DELETED: Remedy("Bring these rows back with `--discard-edit` for each column."),
     AMBIGUOUS: Remedy(
         "Select these rows by their keys, or select only the transactions whose changes should go.", ""
@@ -70,7 +70,7 @@ REMEDIES = {
 }
 # The field of `Policy` that resolves a conflict.
 CHOICES = {REUSED_KEY: "trust_keys", PARENT_REUSED: "trust_keys", EDITED_AND_DELETED: "discard_edits"}
-MIXED_TEMPLATES = (MIXED, BOTH_CHANGED, EDITED_AND_DELETED)
+INTERLEAVED_TEMPLATES = (INTERLEAVED, BOTH_CHANGED, EDITED_AND_DELETED)
 
 
 def for_display(reason: str) -> str:
@@ -86,7 +86,7 @@ def template_of(reason: str) -> str:
 
     For example, "its parent in public.users is missing" gives `PARENT_MISSING`.
     """
-    for template in (*REMEDIES, *MIXED_TEMPLATES):
+    for template in (*REMEDIES, *INTERLEAVED_TEMPLATES):
         fixed_parts = [re.escape(part) for part in template.split("{}")]
         if re.fullmatch(".*".join(fixed_parts), reason, re.DOTALL):
             return template

@@ -104,8 +104,8 @@ class Conflict:
         return reasons.template_of(self.reason)
 
     @property
-    def is_mixed(self) -> bool:
-        return self.template in reasons.MIXED_TEMPLATES
+    def is_interleaved(self) -> bool:
+        return self.template in reasons.INTERLEAVED_TEMPLATES
 
     @property
     def choices(self) -> list[str]:

@@ -56,7 +56,7 @@ def _collect_changes(session: Session, staged: Staged) -> bool:
     )
     found = session.execute(f"""
         CREATE TEMPORARY TABLE {CHANGES} AS
-        SELECT k.*, k.pgbr_row = pgbr_n AS pgbr_is_last, c.pgbr_chain, c.pgbr_mixed, c.pgbr_reason,
+        SELECT k.*, k.pgbr_row = pgbr_n AS pgbr_is_last, c.pgbr_history, c.pgbr_interleaved, c.pgbr_reason,
             COALESCE({_form(staged, "o")}, {_form(staged, "p")}) AS pgbr_old,
             {_form(staged, "n")} AS pgbr_new,
             o.pgbr_n IS NULL OR n.pgbr_replaces AS pgbr_replaces
@@ -66,7 +66,7 @@ def _collect_changes(session: Session, staged: Staged) -> bool:
         OR pgbr_displaced AND n.pgbr_n IS NOT NULL""")
     session.execute(f"""
         CREATE UNIQUE INDEX ON {CHANGES} (pgbr_n);
-        ANALYZE {CHANGES} (pgbr_n, pgbr_row, pgbr_earlier, pgbr_chain, pgbr_is_last)""")
+        ANALYZE {CHANGES} (pgbr_n, pgbr_row, pgbr_earlier, pgbr_history, pgbr_is_last)""")
     return bool(found.rowcount)
 
 
@@ -83,8 +83,9 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
         WHEN n.pgbr_n IS NULL THEN CASE
             WHEN l.pgbr_tid IS NOT NULL AND NOT {same_text("l", "o", staged.names)} THEN {_taken(staged)}
         END
-        WHEN c.pgbr_displaced THEN {sql.quote(reasons.MIXED)}
-        WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL AND NOT (c.pgbr_mixed AND {may_move_unseen}) THEN NULL
+        WHEN c.pgbr_displaced THEN {sql.quote(reasons.INTERLEAVED)}
+        WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL
+            AND NOT (c.pgbr_interleaved AND {may_move_unseen}) THEN NULL
         ELSE {matching.conflict_reason(staged, first_values={})} END"""
     clashing = matching.clashing_columns(staged)
     values = ", ".join(matching.final_value(staged, name) for name in staged.names)
@@ -103,7 +104,7 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
                         CASE WHEN o.pgbr_n IS NULL THEN {sql.quote(reasons.DELETED_LATER)} END),
                     {reason}),
                 ARRAY(SELECT DISTINCT unnest(r.pgbr_columns || {clashing}) ORDER BY 1),
-                CASE WHEN r.pgbr_reason IS NULL THEN c.pgbr_mixed AND c.pgbr_n <> r.pgbr_row
+                CASE WHEN r.pgbr_reason IS NULL THEN c.pgbr_interleaved AND c.pgbr_n <> r.pgbr_row
                     AND c.pgbr_reason IS NULL ELSE r.pgbr_between END
             FROM rounds r, LATERAL (SELECT * FROM {CHANGES} WHERE pgbr_n = r.pgbr_next LIMIT 1) c,
                 {_as_row("r.pgbr_old", "pgbr_tid")} l, {_as_row("c.pgbr_old", "pgbr_n")} o,
@@ -120,7 +121,7 @@ def _start_forms(staged: Staged) -> str:
     newest = f"(SELECT * FROM {CHANGES} WHERE pgbr_is_last) c"
     if not staged.live.key:
         return f"""SELECT c.pgbr_row, {_form(staged, "e")} AS pgbr_new
-            FROM {newest} LEFT JOIN {staged.ends} e ON e.pgbr_n = c.pgbr_chain AND e.pgbr_is_last"""
+            FROM {newest} LEFT JOIN {staged.ends} e ON e.pgbr_n = c.pgbr_history AND e.pgbr_is_last"""
     keys = f"SELECT {column_list(['pgbr_n', *staged.live.key])} FROM"
     return f"""SELECT c.pgbr_row, {_form(staged, "l", "pgbr_tid")} AS pgbr_new
         FROM {newest} JOIN ({keys} {staged.new} UNION ALL {keys} {staged.plan}) k USING (pgbr_n)
@@ -144,7 +145,7 @@ def _describe_conflicts(session: Session, staged: Staged) -> None:
 
     If others wrote in between, the oldest form lacks their work, so the newest change's old form is shown.
     """
-    shows_oldest = """NOT newest.pgbr_mixed AND NOT oldest.pgbr_mixed
+    shows_oldest = """NOT newest.pgbr_interleaved AND NOT oldest.pgbr_interleaved
         AND oldest.pgbr_old::text IS DISTINCT FROM newest.pgbr_new::text"""
     session.execute(f"""
         UPDATE {COMBINED} r SET pgbr_new = newest.pgbr_new,
@@ -153,7 +154,7 @@ def _describe_conflicts(session: Session, staged: Staged) -> None:
                 WHEN c.pgbr_edited IS NOT NULL
                     THEN {sql.quote(reasons.EDITED_AND_DELETED.format(""))}
                         || array_to_string(c.pgbr_edited, ', ')
-                WHEN r.pgbr_columns = '{{}}' THEN {sql.quote(reasons.MIXED)}
+                WHEN r.pgbr_columns = '{{}}' THEN {sql.quote(reasons.INTERLEAVED)}
                 ELSE {sql.quote(reasons.BOTH_CHANGED.format(""))} || array_to_string(r.pgbr_columns, ', ') END
         FROM {CHANGES} newest JOIN {staged.commits} c USING (pgbr_n)
         JOIN {CHANGES} oldest ON oldest.pgbr_row = newest.pgbr_n AND oldest.pgbr_earlier IS NULL
@@ -166,7 +167,7 @@ def _replace_changes(session: Session, staged: Staged) -> None:
         session.execute(f"""
             UPDATE {COMBINED} r SET pgbr_new = c.pgbr_new FROM {CHANGES} c
             WHERE c.pgbr_n = r.pgbr_row AND num_nulls(r.pgbr_old, r.pgbr_new) = 2""")
-    tables = [staged.plan, staged.old, staged.new, staged.mixed]
+    tables = [staged.plan, staged.old, staged.new, staged.interleaved]
     if staged.has_unselected:
         tables.append(staged.unselected)
     for table in tables:
@@ -179,7 +180,7 @@ def _replace_changes(session: Session, staged: Staged) -> None:
         INSERT INTO {staged.new} ({columns}, pgbr_replaces)
         SELECT pgbr_row, (pgbr_new).*, pgbr_replaces AND num_nulls(pgbr_old) = 0
         FROM {COMBINED} WHERE num_nulls(pgbr_new) = 0;
-        INSERT INTO {staged.mixed} SELECT pgbr_row FROM {COMBINED} WHERE pgbr_reason IS NOT NULL;
+        INSERT INTO {staged.interleaved} SELECT pgbr_row FROM {COMBINED} WHERE pgbr_reason IS NOT NULL;
         UPDATE {staged.commits} c
         SET pgbr_row = r.pgbr_row, pgbr_reason = r.pgbr_reason, pgbr_columns = r.pgbr_columns
         FROM {CHANGES} x JOIN {COMBINED} r USING (pgbr_row) WHERE x.pgbr_n = c.pgbr_n;

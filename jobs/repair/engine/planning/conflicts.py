@@ -241,9 +241,9 @@ class _Round:
             for parents in (inserted, updated):
                 in_scope = f"(SELECT * FROM {parents} p WHERE {key.parent.scope})"
                 yield child, reason, f"{rows} AND EXISTS (SELECT FROM {in_scope} x WHERE {matches})"
-        if is_stranger := child.strangers.get(key.parent.root):
-            has_stranger = self._exists_untouched(key.parent, f"{matches} AND {is_stranger}")
-            yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_stranger}"
+        if has_reused_key := child.reused_key_conditions.get(key.parent.root):
+            has_other_parent = self._exists_untouched(key.parent, f"{matches} AND {has_reused_key}")
+            yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_other_parent}"
         if not is_enforced:
             return
         absent = f"NOT {self._exists_untouched(key.parent, matches)}"
@@ -299,12 +299,12 @@ class _Round:
     def delete_unreplaced(self, session: Session, key: Reference) -> None:
         """Plan to delete the mistake's rows whose place an old row cannot take, because its parent is lost.
 
-        If they stayed, their own parents would have to stay too, and the conflict would spread to strangers.
+        If they stayed, their own parents would have to stay too, and the conflict would spread to new rows.
         """
         parent, child = self.tables.get(key.parent.root), self.tables.get(key.child.root)
         if not (parent and child and parent.distrusts_keys and child.distrusts_keys):
             return
-        tables = (child.plan, child.old, child.mixed, child.displaced)
+        tables = (child.plan, child.old, child.interleaved, child.displaced)
         last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in tables)
         added = session.execute(f"""
             INSERT INTO {child.plan} (pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {column_list(child.names)})

@@ -32,7 +32,7 @@ def matching_statements(
         yield f"""
             UPDATE {staged.plan} p
             SET pgbr_conflict = c.pgbr_reason, pgbr_round = 0, pgbr_columns = c.pgbr_columns
-            FROM {staged.mixed} JOIN {staged.commits} c USING (pgbr_n) WHERE c.pgbr_n = p.pgbr_n"""
+            FROM {staged.interleaved} JOIN {staged.commits} c USING (pgbr_n) WHERE c.pgbr_n = p.pgbr_n"""
 
 
 def _comparisons(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from jobs.repair.engine.model.changes import TableChanges
 from jobs.repair.engine.model.report import KINDS
-from jobs.repair.engine.planning import staying
+from jobs.repair.engine.planning import remaining_inserts
 from jobs.repair.engine.staging import sets
 from jobs.repair.engine.staging.staged import Staged, describe_changes
 from jobs.repair.engine.tables.catalog import column_list, qualified, same_text
@@ -46,10 +46,10 @@ def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
     # One table serves all calls, because each new one takes slots in the server's lock table.
     session.execute("CREATE TEMPORARY TABLE IF NOT EXISTS pgbr_unwanted (pgbr_n bigint) ON COMMIT DROP")
     unwanted = session.execute(
-        f"INSERT INTO pgbr_unwanted ({known}) EXCEPT ({numbers}) EXCEPT TABLE {staged.mixed}"
+        f"INSERT INTO pgbr_unwanted ({known}) EXCEPT ({numbers}) EXCEPT TABLE {staged.interleaved}"
     )
     session.execute("ANALYZE pgbr_unwanted")
-    staying.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
+    remaining_inserts.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
     for table in (staged.plan, staged.new, staged.old):
         deleted = session.execute(f"DELETE FROM {table} WHERE pgbr_n IN (TABLE pgbr_unwanted)").rowcount
         if deleted and table != staged.old:  # That also has the updates which changed nothing.
@@ -77,7 +77,7 @@ def keep_parts(
 
 
 def keep_nothing(session: Session, staged: Staged) -> None:
-    session.execute(f"DELETE FROM {staged.mixed}")
+    session.execute(f"DELETE FROM {staged.interleaved}")
     keep_rows(session, staged, NO_ROWS)
     _forget_dropped_columns(staged, ())
 

@@ -29,21 +29,21 @@ def find_edits(session: Session, staged: Staged) -> None:
     # A row's first form gets a negative number, because its first change may have the same.
     session.execute(f"""
         WITH ordered AS (
-            SELECT pgbr_n, pgbr_chain, lag(pgbr_n, 1, -pgbr_chain)
-                OVER (PARTITION BY pgbr_chain ORDER BY pgbr_commit) AS pgbr_earlier
-            FROM {staged.commits} WHERE pgbr_mixed AND pgbr_chain IN (
+            SELECT pgbr_n, pgbr_history, lag(pgbr_n, 1, -pgbr_history)
+                OVER (PARTITION BY pgbr_history ORDER BY pgbr_commit) AS pgbr_earlier
+            FROM {staged.commits} WHERE pgbr_interleaved AND pgbr_history IN (
                 SELECT pgbr_n FROM {staged.ends} GROUP BY pgbr_n HAVING NOT bool_or(pgbr_is_last))
         ), known AS (
             SELECT -pgbr_n AS pgbr_n, {columns} FROM {staged.ends}
             UNION ALL SELECT pgbr_n, {columns} FROM {staged.new}
         ), edited AS (
-            SELECT pgbr_chain, array_agg(DISTINCT pgbr_name) AS names
+            SELECT pgbr_history, array_agg(DISTINCT pgbr_name) AS names
             FROM ordered JOIN {staged.plan} o USING (pgbr_n) JOIN known n ON n.pgbr_n = pgbr_earlier,
                 unnest(ARRAY[{differing}]::text[]) AS pgbr_name
-            WHERE pgbr_name IS NOT NULL GROUP BY pgbr_chain
+            WHERE pgbr_name IS NOT NULL GROUP BY pgbr_history
         )
         UPDATE {staged.commits} c SET pgbr_edited = e.names FROM edited e
-        WHERE e.pgbr_chain = c.pgbr_chain AND NOT e.names && {text_array(staged.live.key)}
+        WHERE e.pgbr_history = c.pgbr_history AND NOT e.names && {text_array(staged.live.key)}
         AND NOT EXISTS (SELECT FROM {staged.new} n WHERE n.pgbr_n = c.pgbr_n)""")
     # With an insert of the same key, the delete is half of an update.
     session.execute(f"""
@@ -59,14 +59,14 @@ def discard(session: Session, staged: Staged, names: Collection[str]) -> None:
         return
     columns = column_list(staged.names)
     deletes = f"(SELECT * FROM {staged.commits} WHERE pgbr_origin = 'discarded') d"
-    replaced = f"SELECT c.pgbr_n FROM {staged.commits} c JOIN {deletes} USING (pgbr_chain)"
+    replaced = f"SELECT c.pgbr_n FROM {staged.commits} c JOIN {deletes} USING (pgbr_history)"
     session.execute(f"""
         UPDATE {staged.commits} SET pgbr_origin = 'discarded' WHERE pgbr_edited <@ {text_array(names)};
         ANALYZE {staged.commits};
         DELETE FROM {staged.plan} WHERE pgbr_n IN ({replaced});
         DELETE FROM {staged.new} WHERE pgbr_n IN ({replaced});
         INSERT INTO {staged.plan} (pgbr_n, {columns})
-        SELECT d.pgbr_n, {columns} FROM {deletes} JOIN {staged.ends} e ON e.pgbr_n = d.pgbr_chain""")
+        SELECT d.pgbr_n, {columns} FROM {deletes} JOIN {staged.ends} e ON e.pgbr_n = d.pgbr_history""")
 
 
 def blocking_columns(session: Session, staged: Staged) -> list[str]:

@@ -29,8 +29,8 @@ from pgbr.util.text import quote_identifier
 
 # These stand beside the user's columns in temporary tables and in the download of skipped rows.
 RESERVED = re.compile(
-    "pgbr_(action|chain|columns|commit|conflict|copy|earlier|edited|ends|inserted|is_last|leaf|mixed|n|name"
-    "|order|origin|reason|replaces|round|row|table|text|tid|displaced|new|old)"
+    "pgbr_(action|columns|commit|conflict|copy|earlier|edited|ends|history|inserted|interleaved|is_last|leaf"
+    "|n|name|order|origin|reason|replaces|round|row|table|text|tid|displaced|new|old)"
 )
 TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repair."
 

@@ -95,11 +95,11 @@ def _load(session: Session, staged: Staged, load: Loader) -> None:
     definitions = ", ".join(column_definition(staged, column) for column in staged.columns)
     for name, more in ((staged.old, ""), (staged.new, REPLACES), (staged.plan, f", {PLAN_COLUMNS}")):
         session.execute(f"CREATE TEMPORARY TABLE {name} (pgbr_n bigint{more}, {definitions}) ON COMMIT DROP")
-    session.execute(f"CREATE TEMPORARY TABLE {staged.mixed} (pgbr_n bigint) ON COMMIT DROP")
+    session.execute(f"CREATE TEMPORARY TABLE {staged.interleaved} (pgbr_n bigint) ON COMMIT DROP")
     columns = column_list(["pgbr_n", *staged.names])
     load(staged.index, "old", f"{staged.plan} ({columns})")
     load(staged.index, "new", f"{staged.new} ({columns})")
-    load(staged.index, "mixed", staged.mixed)
+    load(staged.index, "mixed", staged.interleaved)
     if staged.is_set:
         with sets.hashed_joins(session):
             sets.load_own_changes(session, staged, load, staged.fit.hints.discard_edits)
@@ -148,7 +148,7 @@ def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
         WHERE t.pgbr_n = n.pgbr_n AND {staged.live.same_key("n", "p")} AND {same_text("n", "p", fixed)}
         AND NOT EXISTS (SELECT FROM {plan} x WHERE x.pgbr_n = n.pgbr_n)
         AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)
-        AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = n.pgbr_n)""")
+        AND NOT EXISTS (SELECT FROM {staged.interleaved} x WHERE x.pgbr_n = n.pgbr_n)""")
     session.execute(f"""
         WITH moved AS (DELETE FROM {plan} WHERE pgbr_n IN (SELECT pgbr_n FROM {new}) RETURNING {columns})
         INSERT INTO {old} ({columns}) SELECT * FROM moved""")

@@ -3,7 +3,8 @@
 Each row must end as if the transactions were reverted one at a time, newest first, with the same options. So
 each transaction's change of a row is staged and selected by itself. `Staged.commits` describes these changes:
 
-- `pgbr_chain`, `pgbr_commit`, `pgbr_mixed` and `pgbr_origin` are from the file "commits".
+- `pgbr_history`, `pgbr_commit`, `pgbr_interleaved` and `pgbr_origin` are from the file "commits". The
+  changes of one row's successive versions have the same `pgbr_history`.
 - `pgbr_reason` and `pgbr_columns` are those of a conflict that is known before the plan is made.
 - `pgbr_row` is the number of the combined change that it has become a part of.
 """
@@ -44,15 +45,15 @@ def load_own_changes(session: Session, staged: Staged, load: Loader, discarded: 
     columns = column_list(["pgbr_n", *staged.names])
     session.execute(f"""
         CREATE TEMPORARY TABLE {staged.commits} (
-            pgbr_n bigint, pgbr_chain bigint, pgbr_commit bigint, pgbr_mixed bool, pgbr_origin text,
+            pgbr_n bigint, pgbr_history bigint, pgbr_commit bigint, pgbr_interleaved bool, pgbr_origin text,
             pgbr_reason text, pgbr_columns text[], pgbr_row bigint, pgbr_edited text[]
         ) ON COMMIT DROP""")
     load(
         staged.index,
         "commits",
-        f"{staged.commits} (pgbr_n, pgbr_chain, pgbr_commit, pgbr_mixed, pgbr_origin)",
+        f"{staged.commits} (pgbr_n, pgbr_history, pgbr_commit, pgbr_interleaved, pgbr_origin)",
     )
-    is_split = f"pgbr_n IN (SELECT pgbr_chain FROM {staged.commits} WHERE pgbr_origin = 'wal')"
+    is_split = f"pgbr_n IN (SELECT pgbr_history FROM {staged.commits} WHERE pgbr_origin = 'wal')"
     session.execute(f"""
         ANALYZE {staged.commits}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n);
         CREATE TEMPORARY TABLE {staged.ends} ON COMMIT DROP AS
@@ -60,9 +61,9 @@ def load_own_changes(session: Session, staged: Staged, load: Loader, discarded: 
         UNION ALL SELECT true, {columns} FROM {staged.new} WHERE {is_split};
         DELETE FROM {staged.plan} WHERE {is_split};
         DELETE FROM {staged.new} WHERE {is_split};
-        DELETE FROM {staged.mixed} WHERE {is_split};
-        UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.MIXED)}
-        WHERE pgbr_n IN (TABLE {staged.mixed})""")
+        DELETE FROM {staged.interleaved} WHERE {is_split};
+        UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.INTERLEAVED)}
+        WHERE pgbr_n IN (TABLE {staged.interleaved})""")
     load(staged.index, "own_old", f"{staged.plan} ({columns})")
     load(staged.index, "own_new", f"{staged.new} ({columns})")
     session.execute(f"ANALYZE {staged.ends}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n)")
@@ -78,17 +79,18 @@ def doubt_unread(session: Session, staged: Staged) -> None:
                 UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.UNREAD)}
                 WHERE pgbr_origin = 'unread' AND pgbr_reason IS NULL RETURNING pgbr_n
             )
-            INSERT INTO {staged.mixed} TABLE doubted""")
+            INSERT INTO {staged.interleaved} TABLE doubted""")
 
 
 def link_changes(session: Session, staged: Staged) -> None:
     """Create `LINKS`, which orders the changes of each row. The caller drops it.
 
     A revert finds a row by its key, so a change continues the one that last left or deleted a row with that
-    key. Without a key, it continues its chain. For each change, `pgbr_earlier` is the one that it continues,
-    and `pgbr_row` is the row's newest. `pgbr_displaced` says that another row was given its key next.
+    key. Without a key, it continues the row's versions in the WAL. For each change, `pgbr_earlier` is the one
+    that it continues, and `pgbr_row` is the row's newest. `pgbr_displaced` says that another row was given
+    its key next.
     """
-    key = staged.live.key or ["pgbr_chain"]
+    key = staged.live.key or ["pgbr_history"]
     old_key = ", ".join(qualified("o" if staged.live.key else "c", key))
     new_key = ", ".join(qualified("n" if staged.live.key else "c", key))
     # `pgbr_ends` marks the state in which a change leaves a key, as opposed to the one in which it finds it.
@@ -173,7 +175,7 @@ def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> N
                 WHERE c.pgbr_n = n.pgbr_n AND NOT {same_text("p", "n", columns)}
                 AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n) RETURNING c.pgbr_n
             )
-            INSERT INTO {staged.mixed} TABLE marked EXCEPT TABLE {staged.mixed};
+            INSERT INTO {staged.interleaved} TABLE marked EXCEPT TABLE {staged.interleaved};
             DROP TABLE {LINKS}""")
 
 

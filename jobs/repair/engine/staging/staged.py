@@ -36,21 +36,21 @@ class Staged:
     The changes pass through these phases. An Undo skips the second and the fourth.
 
     1. Loading. `loading.stage` creates four tables. `new` has the rows to delete or update, as they are
-       expected to be, `old` the earlier form of the updated ones, and `plan` the rows to insert. `mixed` has
-       the numbers of a set's conflicts that no selection removes. For a set, `sets.load_own_changes` adds
-       `commits` and `ends`. In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted
-       one by its key. There are none unless it `has_replacements`.
+       expected to be, `old` the earlier form of the updated ones, and `plan` the rows to insert.
+       `interleaved` has the numbers of a set's conflicts that no selection removes. For a set,
+       `sets.load_own_changes` adds `commits` and `ends`. In `new`, `pgbr_replaces` marks an inserted row that
+       was paired with a deleted one by its key. There are none unless it `has_replacements`.
     2. Selecting. `choices.stage_chosen` removes the changes that the user has left out, which sets `is_cut`.
        These tables keep what later phases need to know about them:
 
        - `displaced`, from `reused_keys`, if it `distrusts_keys`: old rows whose keys may have been reused.
        - `unselected`, from `counters`, if it `has_unselected`: all inserted and deleted rows.
-       - `staying`, from `staying`, if it `has_staying`: inserted rows that are not reverted.
+       - `remaining`, from `remaining_inserts`, if it `has_remaining`: inserted rows that are not reverted.
        - `groups`, from `groups`, if there are `group_ids`: the number of each change's group.
     3. Fitting. `fit_check.require_fit` removes the old columns in `fit.unfit`, or refuses the repair.
     4. Combining. `combining.combine_changes` leaves one change for each row of a set. `selected_columns`
-       are those that were `changed` before that. `staying.find_similar` then creates `similar` for the
-       staying rows, which is empty unless it `has_similar` ones.
+       are those that were `changed` before that. `remaining_inserts.find_similar` then creates `similar`
+       for the `remaining` rows, which is empty unless it `has_similar` ones.
     5. Planning, for which writers wait. `matching` adds the updates and deletes to `plan`, and `conflicts`
        checks them. `plan` then has a row for each change, in the form that it is to get, with:
 
@@ -63,7 +63,7 @@ class Staged:
     6. Writing. `writing.rows.write_rows` carries out the plan.
 
     `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
-    `adjusted` the counters. `strangers` has that module's conditions for this table and its parents.
+    `adjusted` the counters. `reused_key_conditions` are from `reissued_keys`, by the OID of each table.
     `linked_columns` are in the key or in a foreign key. These fields are set just before the planning:
 
     - `named_references` are those from or to this table, if the parent's keys may have been reused.
@@ -85,12 +85,12 @@ class Staged:
     adjusted: list[str] = field(default_factory=list)
     group_ids: dict[int, str] = field(default_factory=dict)
     is_cut: bool = False
-    has_staying: bool = False
+    has_remaining: bool = False
     has_similar: bool = False
     has_unselected: bool = False
     has_doubted_keys: bool = False
     distrusts_keys: bool = False
-    strangers: dict[int, str] = field(default_factory=dict)
+    reused_key_conditions: dict[int, str] = field(default_factory=dict)
     named_references: list[Reference] = field(default_factory=list)
     linked_columns: set[str] = field(default_factory=set)
     first_values: dict[str, list[str]] = field(default_factory=dict)
@@ -110,8 +110,8 @@ class Staged:
         return f"pg_temp.pgbr_plan_{self.index}"
 
     @property
-    def mixed(self) -> str:
-        return f"pg_temp.pgbr_mixed_{self.index}"
+    def interleaved(self) -> str:
+        return f"pg_temp.pgbr_interleaved_{self.index}"
 
     @property
     def is_set(self) -> bool:
@@ -130,8 +130,8 @@ class Staged:
         return f"pg_temp.pgbr_groups_{self.index}"
 
     @property
-    def staying(self) -> str:
-        return f"pg_temp.pgbr_staying_{self.index}"
+    def remaining(self) -> str:
+        return f"pg_temp.pgbr_remaining_{self.index}"
 
     @property
     def similar(self) -> str:
@@ -282,4 +282,4 @@ def has_rows(session: Session, rows: str) -> bool:
 
 
 def analyze(session: Session, staged: Staged) -> None:
-    session.execute(f"ANALYZE {staged.old}, {staged.new}, {staged.plan}, {staged.mixed}")
+    session.execute(f"ANALYZE {staged.old}, {staged.new}, {staged.plan}, {staged.interleaved}")

@@ -9,7 +9,7 @@ from typing import Any
 from psycopg import sql
 
 from jobs.repair.engine.model.changes import OtherChanges
-from jobs.repair.engine.model.reasons import MIXED
+from jobs.repair.engine.model.reasons import INTERLEAVED
 from jobs.repair.engine.model.report import (
     MAX_SAMPLES,
     MAX_VALUE_CHARS,
@@ -52,9 +52,9 @@ def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
 
 def _counting_query(staged: Staged) -> str:
     return f"""
-        SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN {sql.quote(MIXED)} ELSE pgbr_conflict END,
+        SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN {sql.quote(INTERLEAVED)} ELSE pgbr_conflict END,
             pgbr_columns, count(*)
-        FROM {staged.plan} p FULL JOIN {staged.mixed} m ON m.pgbr_n = p.pgbr_n
+        FROM {staged.plan} p FULL JOIN {staged.interleaved} m ON m.pgbr_n = p.pgbr_n
         GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""
 
 

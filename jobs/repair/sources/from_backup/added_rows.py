@@ -1,4 +1,4 @@
-"""Find live rows that the source lacks, for the warning about duplicates in `engine.planning.staying`.
+"""Find live rows that the source lacks, for the warning about duplicates in `remaining_inserts`.
 
 Finding all would need all old keys at once. So the live rows that were written last and those with the
 highest keys are candidates, and each batch of old rows rules some of them out.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from jobs.repair.engine.planning import staying
+from jobs.repair.engine.planning import remaining_inserts
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import Description, column_list, qualified
 from jobs.repair.selections.staged_rows import temporary_name
@@ -55,7 +55,7 @@ class AddedRows:
     def write(self, names: list[str], path: Path) -> None:
         query = f"""SELECT row_number() OVER (), {", ".join(qualified("live", names))}
             FROM {self._keys} AS added, {live_table.row_with_key(self._live, "added")} AS live
-            LIMIT {staying.MAX_ROWS}"""
+            LIMIT {remaining_inserts.MAX_ROWS}"""
         live_table.write_changes(self._session, query, path)
 
     def drop(self) -> None:

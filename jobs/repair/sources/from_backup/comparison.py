@@ -15,7 +15,7 @@ from typing import IO
 
 import psycopg
 
-from jobs.repair.engine.keys import strangers
+from jobs.repair.engine.keys.reissued_keys import digests, identifying_columns
 from jobs.repair.engine.keys.reused_keys import MAX_PAIRS_READ, can_be_reused
 from jobs.repair.engine.model.changes import Changes, ReissuedKeys, rows_file
 from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
@@ -172,13 +172,13 @@ class _TableComparer:
                 session, self.live, self.changes, self.highest_keys, self.table.parts
             )
         verdict = judge(replace(facts, restores_columns=self.plan.restores_columns))
-        is_stranger = ""
+        has_reused_key = ""
         if self.key and (reissued := reissued_keys(self.live, verdict)):
-            is_stranger = self._record_reissued(self.key, reissued)
+            has_reused_key = self._record_reissued(self.key, reissued)
         if added is None:
             self._finish_changed_values(was_reset=verdict.is_reset)
         else:
-            self._add_rows_with_taken_keys(is_stranger, was_reset=verdict.is_reset)
+            self._add_rows_with_taken_keys(has_reused_key, was_reset=verdict.is_reset)
             self._finish_missing_rows(added)
 
     def _read(self, added: AddedRows | None) -> None:
@@ -248,18 +248,18 @@ class _TableComparer:
                 ORDER BY {self.key.number("l")} DESC NULLS LAST LIMIT 1""")
 
     def _record_reissued(self, key: SequenceColumn, reissued: ReissuedKeys) -> str:
-        """Record the keys that were issued again, and return the condition that `live` is a stranger."""
-        is_stranger = f"{key.number('old')} > {reissued.after}"
+        """Record the keys that were issued again, and return the condition that `live` has reused one."""
+        has_reused_key = f"{key.number('old')} > {reissued.after}"
         path = reissued.path(self.changes.folder)
         try:
-            groups = self._write_digests(key, is_stranger, path)
+            groups = self._write_digests(key, has_reused_key, path)
         except UNREADABLE:
             path.unlink(missing_ok=True)
             self.changes.reissued.append(reissued)
-            return is_stranger
+            return has_reused_key
         self.changes.reissued.append(replace(reissued, groups=groups))
-        old, live = (strangers.digests(self.live, groups, alias) for alias in ("old", "live"))
-        return f"{is_stranger} AND NOT {old} && {live}"
+        old, live = (digests(self.live, groups, alias) for alias in ("old", "live"))
+        return f"{has_reused_key} AND NOT {old} && {live}"
 
     def _write_digests(self, key: SequenceColumn, condition: str, path: Path) -> list[list[int]]:
         """Write the digests of the old rows that meet a condition, and return their groups of columns."""
@@ -269,19 +269,17 @@ class _TableComparer:
             for batch in batches:
                 rows = batch.typed(self.table)
                 with self.session.transaction(force_rollback=True):
-                    groups = groups or strangers.identifying_columns(
-                        self.session, self.live, key, rows, names
-                    )
+                    groups = groups or identifying_columns(self.session, self.live, key, rows, names)
                     # The old values must be read before the settings for writing them take effect.
                     self._run(
                         f"CREATE TEMPORARY TABLE pgbr_reissued AS SELECT * FROM {rows} old WHERE {condition}"
                     )
-                    digests = strangers.digests(self.live, groups, "old")
-                    query = f"SELECT {key.number('old')}, {digests} FROM pgbr_reissued old"
+                    values = digests(self.live, groups, "old")
+                    query = f"SELECT {key.number('old')}, {values} FROM pgbr_reissued old"
                     live_table.write_changes(self.session, query, path)
         return groups
 
-    def _add_rows_with_taken_keys(self, is_stranger: str, *, was_reset: bool) -> None:
+    def _add_rows_with_taken_keys(self, has_reused_key: str, *, was_reset: bool) -> None:
         """Write the old rows whose key another row may have taken, and warn of the others that differ."""
         different = self.counts.different
         same = self.counts.matched - different
@@ -296,8 +294,8 @@ class _TableComparer:
                 self._write_different_rows("true")
             self._write_displaced_rows()
             return
-        if different and is_stranger:
-            different -= self._write_different_rows(is_stranger)
+        if different and has_reused_key:
+            different -= self._write_different_rows(has_reused_key)
         if different > 0:
             self.warnings.append(
                 f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "

@@ -7,10 +7,10 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from jobs.repair.engine.keys import strangers
+from jobs.repair.engine.keys import reissued_keys
 from jobs.repair.engine.keys.reused_keys import can_be_reused, doubts
 from jobs.repair.engine.model.changes import Changes, rows_file
-from jobs.repair.engine.planning import staying
+from jobs.repair.engine.planning import remaining_inserts
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import as_text, qualified, same_text
 from jobs.repair.engine.tables.errors import without_values
@@ -78,7 +78,7 @@ def compare_period(
             verdict = judge(replace(facts, restores_columns=repair.restores_columns))
             difference.check_keys(equal, plan.kinds, changes, was_reset=verdict.is_reset)
             if verdict.doubt and set(plan.kinds) == {"deleted"}:
-                difference.split_strangers(verdict.doubt.after)
+                difference.split_reused_keys(verdict.doubt.after)
     old.require_unique()
     new.require_unique()
 
@@ -108,7 +108,7 @@ def compare_period(
                 )
                 skipped = live_table.delete_rows_without_partition(session, table.live, difference.old)
                 warnings += live_table.partition_warnings(table.live, skipped)
-                difference.write_staying_rows(rows_file(folder, index, "staying"))
+                difference.write_remaining_inserts(rows_file(folder, index, "staying"))
             if repair.narrowings and table.changes.key in changes.emptied:
                 difference.write_displaced_rows(rows_file(folder, index, "displaced"))
             difference.write(folder, index, reverted)
@@ -173,12 +173,14 @@ class _Difference:
         if was_reset or not replaces_rows or not unchanged:
             changes.emptied.append(self.table.changes.key)
 
-    def split_strangers(self, after: int) -> None:
+    def split_reused_keys(self, after: int) -> None:
         """Count an old row as deleted if another has its key, so that it is reported as a conflict."""
         key = numbered_key(self.session, self.live)
         assert key is not None  # noqa: S101  # Only such a key is issued.
-        groups = strangers.identifying_columns(self.session, self.live, key, self.old, list(self.table.types))
-        old, new = (strangers.digests(self.live, groups, alias) for alias in ("o", "n"))
+        groups = reissued_keys.identifying_columns(
+            self.session, self.live, key, self.old, list(self.table.types)
+        )
+        old, new = (reissued_keys.digests(self.live, groups, alias) for alias in ("o", "n"))
         self._split_updates(f"{key.number('o')} > {after} AND NOT {old} && {new}")
 
     def _split_updates(self, condition: str = "true") -> None:
@@ -219,12 +221,12 @@ class _Difference:
             self.session.execute(f"DELETE FROM {self.kinds} WHERE kind = ANY (%s)", [others])
         return warnings
 
-    def write_staying_rows(self, path: Path) -> None:
+    def write_remaining_inserts(self, path: Path) -> None:
         """Write the inserted rows that are not selected."""
         names = [column.name for column in self.table.changes.columns]
         query = f"""SELECT pgbr_n, {", ".join(qualified("n", names))} FROM {self.new} n
             WHERE pgbr_n >= {UNPAIRED} AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = n.pgbr_n)
-            LIMIT {staying.MAX_ROWS}"""
+            LIMIT {remaining_inserts.MAX_ROWS}"""
         live_table.write_changes(self.session, query, path)
 
     def write_displaced_rows(self, path: Path) -> None:

@@ -27,10 +27,11 @@ as the temporary server's superuser.
 
 For several transactions, one recovery stops before the first commit and another after the last.
 `followed_rows` links each row's successive versions through the steps of all transactions that committed in
-between, in WAL order because positions are reused. A row with a step of an unselected transaction is mixed.
-If more than one transaction wrote to a row, `own_changes` takes each selected one's old and new version from
-the WAL. The WAL also has the old rows of a table or partition that was created between the commits, which the
-first recovery lacks. A set is refused if one of its tables was truncated or rewritten in between.
+between, in WAL order because positions are reused. A row with a step of an unselected transaction is
+interleaved. If more than one transaction wrote to a row, `own_changes` takes each selected one's old and new
+version from the WAL. The WAL also has the old rows of a table or partition that was created between the
+commits, which the first recovery lacks. A set is refused if one of its tables was truncated or rewritten in
+between.
 
 A clone has the streamed server's system identifier. `target` therefore also
 compares the target's timeline, WAL position, replication slot and status of the transaction's ID with what is

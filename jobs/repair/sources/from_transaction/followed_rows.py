@@ -49,7 +49,7 @@ CREATE UNLOGGED TABLE members AS WITH RECURSIVE members (head, lsn) AS (
 ) TABLE members;
 ANALYZE members;
 CREATE UNLOGGED TABLE followed_rows AS
-SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_mixed
+SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_interleaved
 FROM members JOIN steps USING (lsn) JOIN commits USING (xid) GROUP BY head HAVING bool_or(is_selected);
 ANALYZE followed_rows
 """
@@ -63,7 +63,9 @@ POSITIONS = {
         FROM followed_rows JOIN steps ON lsn = tail WHERE new IS NOT NULL
     """,
 }
-MIXED = "SELECT file, (head - '0/0')::bigint FROM followed_rows JOIN steps ON lsn = head WHERE is_mixed"
+INTERLEAVED = (
+    "SELECT file, (head - '0/0')::bigint FROM followed_rows JOIN steps ON lsn = head WHERE is_interleaved"
+)
 
 
 def follow(session: Session, folder: Path, files: Collection[str]) -> None:
@@ -82,6 +84,6 @@ def find_positions(session: Session, folder: Path, files: Collection[str], side:
     return positions.count_positions(session, files)
 
 
-def mixed_rows(session: Session) -> list[tuple[str, int]]:
+def interleaved_rows(session: Session) -> list[tuple[str, int]]:
     """Return the file and number of each row that another transaction has changed too."""
-    return [(decode_name(file), number) for file, number in session.execute(MIXED)]
+    return [(decode_name(file), number) for file, number in session.execute(INTERLEAVED)]

@@ -42,8 +42,8 @@ class FoundRows:
     - `tables` has those with rows on either side, by the OID that they had first.
     - `last_values` are the positions of sequences before the first commit. `estimated` is as in `Changes`.
     - `unlogged` are the names of the database's unlogged tables.
-    - For several transactions, `mixed` has the numbers of each table's mixed rows, and `tree_files` has the
-      table's OID for the file of each partition, changed or not.
+    - For several transactions, `interleaved` has the numbers of each table's rows that others changed too,
+      and `tree_files` has the table's OID for the file of each partition, changed or not.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -55,7 +55,7 @@ class FoundRows:
         self.last_values: dict[RelationKey, int] = {}
         self.estimated: list[SequencePosition] = []
         self.unlogged: list[str] = []
-        self.mixed: dict[int, set[int]] = defaultdict(set)
+        self.interleaved: dict[int, set[int]] = defaultdict(set)
         self.tree_files: dict[int, int] = {}
 
     def path(self, oid: int, part: Part) -> Path:
@@ -80,7 +80,7 @@ class FoundRows:
         """Give the files their final names. Raise `Irreversible` if there are no rows."""
         if not self.tables:
             raise refusals.Irreversible(refusals.NO_ROWS)
-        for oid, numbers in self.mixed.items():
+        for oid, numbers in self.interleaved.items():
             self.path(oid, "mixed").write_text("".join(f"{number}\n" for number in sorted(numbers)))
         tables = []
         for index, (oid, table) in enumerate(sorted(self.tables.items(), key=lambda item: item[1].key)):

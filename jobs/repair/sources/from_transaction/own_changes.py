@@ -28,12 +28,12 @@ from pgbr.postgres.wal.walker import file_key
 
 # A row that one transaction both inserted and deleted has no part.
 PARTS = """
-UPDATE followed_rows SET is_mixed = true WHERE head - '0/0' IN (SELECT unnest({mixed}::bigint[]))
+UPDATE followed_rows SET is_interleaved = true WHERE head - '0/0' IN (SELECT unnest({interleaved}::bigint[]))
     OR head IN (SELECT lsn FROM steps WHERE file = ANY ({new_files}) AND old IS NOT NULL);
 CREATE UNLOGGED TABLE parts AS
 SELECT (first.lsn - '0/0')::bigint AS number, (head - '0/0')::bigint AS row_number,
-    commit_lsn, root, is_mixed,
-    CASE WHEN is_mixed OR count(*) OVER (PARTITION BY head) > 1 THEN 'wal' ELSE 'states' END AS origin,
+    commit_lsn, root, is_interleaved,
+    CASE WHEN is_interleaved OR count(*) OVER (PARTITION BY head) > 1 THEN 'wal' ELSE 'states' END AS origin,
     CASE WHEN first.old IS NOT NULL THEN (first.lsn - '0/0')::bigint END AS old_lsn,
     CASE WHEN last.new IS NOT NULL THEN (coalesce(last.new_lsn, last.lsn) - '0/0')::bigint END AS new_lsn
 FROM (
@@ -60,8 +60,8 @@ WHERE row_number IN (
 DELETE FROM wanted WHERE row_number IN (SELECT row_number FROM parts WHERE origin = 'unread')
 """
 COPY_COMMITS = """
-COPY (SELECT number, row_number, max(commit_lsn), is_mixed, origin FROM parts WHERE root = {root}
-    GROUP BY number, row_number, is_mixed, origin) TO {path}
+COPY (SELECT number, row_number, max(commit_lsn), is_interleaved, origin FROM parts WHERE root = {root}
+    GROUP BY number, row_number, is_interleaved, origin) TO {path}
 """
 # These two are templates for `copying.copy_rows`. OFFSET keeps the function from running for each column.
 COPY_VERSIONS = """
@@ -86,12 +86,17 @@ AND (a.atthasdef OR a.attnotnull) AND NOT leaf.atthasmissing LIMIT 1
 """
 
 
-def find_parts(session: Session, files: Iterable[str], mixed: Iterable[int], new: Iterable[str]) -> set[int]:
-    """Create "parts", and return the OIDs of their tables. `mixed` has the numbers of known mixed rows.
+def find_parts(
+    session: Session, files: Iterable[str], interleaved: Iterable[int], new: Iterable[str]
+) -> set[int]:
+    """Create "parts", and return the OIDs of their tables.
 
+    `interleaved` has the numbers of the rows that other transactions are known to have changed too.
     The earlier state lacks the files in `new`. Any row that a step finds there was written after that state.
     """
-    session.execute(sql.SQL(PARTS).format(files=list(files), mixed=list(mixed), new_files=list(new)))
+    session.execute(
+        sql.SQL(PARTS).format(files=list(files), interleaved=list(interleaved), new_files=list(new))
+    )
     return {root for (root,) in session.execute("SELECT DISTINCT root::bigint FROM parts")}
 
 

@@ -197,7 +197,7 @@ class RowReader(FoundRows):
                 self._describe(session, relation)
                 self._copy_positions(session, relation, side, counts[relation.file], spool)
         if self.is_several:
-            self._note_mixed(session, {each.file: each for each in tables}, side)
+            self._note_interleaved(session, {each.file: each for each in tables}, side)
         if self.is_several and side == "new":
             self.tree_files = tree_files(session, list(self.tables))
 
@@ -207,8 +207,8 @@ class RowReader(FoundRows):
         """Write the files that split the changes of a set by transaction."""
         oids = {each.file: each.oid or 0 for each in relations}
         versions.create_tables(session)
-        mixed = set().union(*self.mixed.values())
-        roots = own_changes.find_parts(session, oids, mixed, oids.keys() - self._earlier_files.keys())
+        interleaved = set().union(*self.interleaved.values())
+        roots = own_changes.find_parts(session, oids, interleaved, oids.keys() - self._earlier_files.keys())
         own_changes.load_versions(session, logged_rows, oids, spool)
         for root in roots:
             for part in ("commits", *OWN_PARTS.values()):
@@ -321,7 +321,7 @@ class RowReader(FoundRows):
             with spool.open("rb") as rows:
                 present = {int(line.split(b"\t", 1)[0]) for line in rows}
             numbers = {number for (number,) in session.execute(NUMBERS, [relation.file])}
-            self.mixed[relation.root] |= numbers - present
+            self.interleaved[relation.root] |= numbers - present
         elif found != expected:
             raise JobFailed(
                 f"The WAL has {pluralize(expected, f'{side} row')} of the transaction in "
@@ -330,13 +330,13 @@ class RowReader(FoundRows):
             )
         copying.append(spool, self.path(relation.root, side))
 
-    def _note_mixed(self, session: Session, by_file: dict[str, Relation], side: Side) -> None:
-        for file, number in followed_rows.mixed_rows(session):
+    def _note_interleaved(self, session: Session, by_file: dict[str, Relation], side: Side) -> None:
+        for file, number in followed_rows.interleaved_rows(session):
             if relation := by_file.get(file):
                 if relation.root not in self.tables:
                     self._describe(session, relation)
                 if side == "new":  # The old side cannot follow a row into a partition that it lacks.
-                    self.mixed[relation.root].add(number)
+                    self.interleaved[relation.root].add(number)
 
 
 def _require_reversible(relation: Relation) -> None:

@@ -164,11 +164,11 @@ class _Reader:
             session.execute(WANT_ENDS)
         if not self.selected.is_several:
             return
-        for root in own_changes.find_parts(session, leaves, mixed=(), new=()):
+        for root in own_changes.find_parts(session, leaves, interleaved=(), new=()):
             own_changes.copy_commits(session, root, self._spool)
             copying.append(self._spool, found.path(root, "commits"))
-        for file, number in followed_rows.mixed_rows(session):
-            found.mixed[leaves[file].root].add(number)
+        for file, number in followed_rows.interleaved_rows(session):
+            found.interleaved[leaves[file].root].add(number)
 
     def _load_versions(self, types: dict[Leaf, RowType]) -> EarlierWal:
         selected = self.selected

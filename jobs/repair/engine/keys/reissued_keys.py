@@ -1,4 +1,4 @@
-"""Tell an edited row from a stranger, which is another row that was given its key again.
+"""Tell an edited row from another row that was given its key again.
 
 `jobs.repair.keys.verdict` decides which keys may have been issued again. For the source's rows with those
 keys, a file has the key's number and some digests: one of the whole row, and one of each group of columns
@@ -75,7 +75,7 @@ def digests(live: Description, groups: list[list[int]], alias: str) -> str:
 
 
 def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
-    """Return for each table's OID the condition that its live row x is a stranger."""
+    """Return for each table's OID the condition that its live row x has a reused key."""
     conditions = {}
     for reissued in changes.reissued:
         for table in queries.tables_by_oid(session, [reissued.oid]):
@@ -97,7 +97,7 @@ def key_references(session: Session, table: Table) -> list[Reference]:
 
 
 def _add_extending_tables(session: Session, conditions: dict[int, str]) -> None:
-    """A row whose key refers to a stranger is a stranger too."""
+    """A row whose key refers to a row with a reused key has a reused key too."""
     pending = list(conditions)
     while pending:
         parents = queries.tables_by_oid(session, pending)
@@ -145,10 +145,10 @@ def _load_condition(
     is_same = f"bool_or(k.digests && {digests(live, reissued.groups, 'x')})"
     if changes.is_set:  # A row that was inserted between the commits has no digests.
         is_same = f"COALESCE({is_same}, false)"
-    is_stranger = f"NOT {is_same}"
+    has_reused_key = f"NOT {is_same}"
     if numbers is not None:  # A key that the changes do not have, as from a column's default, is not trusted.
-        is_stranger += " OR count(*) = 0"
-    return f"{condition} AND (SELECT {is_stranger} FROM {known} k WHERE k.number = {number})"
+        has_reused_key += " OR count(*) = 0"
+    return f"{condition} AND (SELECT {has_reused_key} FROM {known} k WHERE k.number = {number})"
 
 
 def _is_referred_to_by_number(session: Session, live: Description, key: SequenceColumn) -> bool:
@@ -177,13 +177,13 @@ def _numbers_in(changes: Changes) -> set[bytes] | None:
     return numbers
 
 
-def mark_strangers(session: Session, staged: Staged) -> None:
-    """Mark the changes that meet a stranger. `conflicts` has the rule for rows that would refer to one."""
-    is_stranger = staged.strangers.get(staged.live.table.oid)
-    if not is_stranger:
+def mark_reissued(session: Session, staged: Staged) -> None:
+    """Mark the changes whose key belongs to another row now. `conflicts` has the rule for their children."""
+    has_reused_key = staged.reused_key_conditions.get(staged.live.table.oid)
+    if not has_reused_key:
         return
     if staged.has_inserts and len(staged.live.key) > 1:
-        _mark_by_number(session, staged, is_stranger)
+        _mark_by_number(session, staged, has_reused_key)
     is_the_mistakes_row = "false"
     if not staged.changes.is_compared:
         is_the_mistakes_row = f"""EXISTS (SELECT FROM {staged.new} n
@@ -196,15 +196,15 @@ def mark_strangers(session: Session, staged: Staged) -> None:
         UPDATE {staged.plan} p
         SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
-        AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
+        AND {has_reused_key} AND NOT ({is_the_mistakes_row})""")
 
 
-def _mark_by_number(session: Session, staged: Staged, is_stranger: str) -> None:
-    """Mark the returning rows whose ID a stranger has, where a key such as (id, created_at) allows both."""
+def _mark_by_number(session: Session, staged: Staged, has_reused_key: str) -> None:
+    """Mark the returning rows whose ID was reused, where a key such as (id, created_at) allows both."""
     live = staged.live
     key = numbered_key(session, live)
     if key and key.is_plain and identifies_rows(session, live, key.name):
         session.execute(f"""
             UPDATE {staged.plan} p SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0
             FROM {live.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
-            AND {key.number("x")} = {key.number("p")} AND {is_stranger}""")
+            AND {key.number("x")} = {key.number("p")} AND {has_reused_key}""")

@@ -1,4 +1,4 @@
-"""The inserted rows that stay beside the deleted ones that a repair puts back.
+"""The inserted rows that remain beside the deleted ones that a repair puts back.
 
 An application may save a row by deleting and inserting it, and two states show an update in that way if the
 table has no key or the key has changed. Putting back only the deleted half then doubles the row.
@@ -35,19 +35,19 @@ def add(session: Session, staged: Staged, numbers: str) -> None:
 
 
 def find_similar(session: Session, staged: Staged) -> None:
-    """Record which staying rows resemble which deleted ones. This reads no live row, so it needs no lock."""
-    if not (staged.has_staying and staged.has_inserts):
+    """Record which remaining rows resemble which deleted ones. It reads no live row, so it needs no lock."""
+    if not (staged.has_remaining and staged.has_inserts):
         return
     hashed = f"SELECT pgbr_n, unnest({_likenesses(session, staged)}) AS hash"
     # Each row has the numbers that share a hash, because the pairs of many equal rows would be too many.
     found = session.execute(f"""
         CREATE TEMPORARY TABLE {staged.similar} ON COMMIT DROP AS
-        WITH staying AS MATERIALIZED ({hashed} FROM {staged.staying} r), hashes AS (
-            SELECT *, true AS stays FROM staying UNION ALL
+        WITH remaining AS MATERIALIZED ({hashed} FROM {staged.remaining} r), hashes AS (
+            SELECT *, true AS stays FROM remaining UNION ALL
             SELECT *, false FROM ({hashed} FROM (SELECT * FROM {staged.plan} LIMIT {MAX_ROWS}) r) AS deleted
-            WHERE hash IN (SELECT hash FROM staying)
+            WHERE hash IN (SELECT hash FROM remaining)
         )
-        SELECT DISTINCT array_agg(pgbr_n) FILTER (WHERE stays) AS staying,
+        SELECT DISTINCT array_agg(pgbr_n) FILTER (WHERE stays) AS remaining,
             array_agg(pgbr_n) FILTER (WHERE NOT stays) AS deleted
         FROM hashes GROUP BY hash HAVING NOT bool_and(stays)""")
     staged.has_similar = bool(found.rowcount)
@@ -60,8 +60,8 @@ def warnings(session: Session, staged: Staged) -> Iterator[str]:
     returning = f"SELECT pgbr_n FROM {staged.planned('insert')} p"
     similar = session.execute(f"""
         WITH members AS (SELECT ctid AS place, unnest(deleted) AS pgbr_n FROM {staged.similar})
-        UPDATE {staged.staying} SET pgbr_replaces = true WHERE pgbr_n IN (
-            SELECT unnest(staying) FROM {staged.similar}
+        UPDATE {staged.remaining} SET pgbr_replaces = true WHERE pgbr_n IN (
+            SELECT unnest(remaining) FROM {staged.similar}
             WHERE ctid IN (SELECT place FROM members WHERE pgbr_n IN ({returning})))""").rowcount
     if similar:
         yield (
@@ -73,19 +73,19 @@ def warnings(session: Session, staged: Staged) -> Iterator[str]:
 
 def samples(session: Session, staged: Staged) -> Iterator[Sample]:
     """Yield the first rows, starting with the likely duplicates."""
-    if not staged.has_staying:
+    if not staged.has_remaining:
         return
     for (values,) in session.execute(f"""
-        SELECT {sample_values("r", staged.names)} FROM {staged.staying} r
+        SELECT {sample_values("r", staged.names)} FROM {staged.remaining} r
         ORDER BY pgbr_replaces DESC NULLS LAST, pgbr_n LIMIT {MAX_SAMPLES}"""):
         yield Sample(staged.live.name, "none", staged.names, None, decode_values(values), staged.live.key)
 
 
 def _destination(session: Session, staged: Staged) -> str:
-    if not staged.has_staying:
-        session.execute(f"CREATE TEMPORARY TABLE {staged.staying} (LIKE {staged.new}) ON COMMIT DROP")
-        staged.has_staying = True
-    return f"{staged.staying} (pgbr_n, {column_list(staged.names)})"
+    if not staged.has_remaining:
+        session.execute(f"CREATE TEMPORARY TABLE {staged.remaining} (LIKE {staged.new}) ON COMMIT DROP")
+        staged.has_remaining = True
+    return f"{staged.remaining} (pgbr_n, {column_list(staged.names)})"
 
 
 def _likenesses(session: Session, staged: Staged) -> str:
