@@ -7,19 +7,14 @@ from collections.abc import Sequence
 from jobs.repair.engine.tables.catalog import Description
 from jobs.repair.engine.tables.column_names import find_column, name_pattern
 from jobs.repair.engine.tables.key_columns import sequence_columns
+from jobs.repair.engine.tables.links import declared_links
 from jobs.repair.selections.selection import RepairSelection
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 
-# The pairs of columns that hold the same keys: those of foreign keys, and a column that a table inherits.
-LINKS = """
-SELECT COALESCE(pg_partition_root(conrelid), conrelid)::oid::bigint, c.attname::text,
-    COALESCE(pg_partition_root(confrelid), confrelid)::oid::bigint, p.attname::text
-FROM pg_constraint, unnest(conkey, confkey) AS pair (child, parent), pg_attribute c, pg_attribute p
-WHERE contype = 'f' AND conparentid = 0 AND (c.attrelid, c.attnum) = (conrelid, child)
-AND (p.attrelid, p.attnum) = (confrelid, parent)
-UNION SELECT inhrelid::bigint, %(name)s::text, inhparent::bigint, %(name)s::text
-FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE NOT c.relispartition
+INHERITANCE = """
+SELECT inhrelid::bigint, inhparent::bigint FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid
+WHERE NOT c.relispartition
 """
 
 Column = tuple[int, str]  # A table's OID and the column's name.
@@ -55,7 +50,12 @@ def _own_key(session: Session, table: Description, text: str) -> Column | None:
 
 
 def _joined_columns(session: Session, start: Column) -> set[Column]:
-    links = [{row[:2], row[2:]} for row in session.execute(LINKS, {"name": start[1]})]
+    """Return the columns that hold the same keys as `start`, through foreign keys or inheritance."""
+    _, name = start
+    links = [{(child, name), (parent, name)} for child, parent in session.execute(INHERITANCE)]
+    for child, parent in declared_links(session):
+        for child_column, parent_column in zip(child.columns, parent.columns, strict=True):
+            links.append({(child.table, child_column), (parent.table, parent_column)})
     joined = {start}
     while more := [link for link in links if link & joined and not link <= joined]:
         joined.update(*more)

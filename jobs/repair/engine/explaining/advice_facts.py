@@ -31,9 +31,6 @@ from pgbr.util.text import format_names, quote_identifier
 TIME_NAME = re.compile(r".*(_at|At|_ts|[Uu]nix|[Ee]poch|[Tt]imestamp)(_?ms)?")
 NEAR_SECONDS = 5 * 365 * 86400
 MAX_PATHS = 100
-COLUMNS = """
-SELECT attrelid, attrelid::regclass::text, attname::text FROM pg_attribute WHERE attrelid = ANY (%s::oid[])
-"""
 
 
 def add_column_facts(
@@ -181,7 +178,7 @@ def count_warnings(session: Session, tables: Sequence[Staged]) -> Iterator[str]:
         if child.table in returning:
             words[parent.table].update(_words(returning[child.table]))
     names = []
-    for oid, table, column in session.execute(COLUMNS, [list(words)]):
+    for oid, table, column in catalog.column_names(session, words):
         is_repaired = oid in returning or (oid in by_oid and column in by_oid[oid].changed)
         counted = _words(column) - {"num", "count"}
         if COUNT.fullmatch(column) and counted and counted <= words[oid] and not is_repaired:

@@ -39,8 +39,6 @@ DOUBTED = (
     "its sequence set back. Such rows are conflicts, and so are their children. If each key still belongs to "
     "the same row, use `--trust-keys`."
 )
-COLUMN_NAMES = """SELECT attrelid::bigint, array_agg(attname::text ORDER BY attname) FROM pg_attribute
-WHERE attrelid = ANY (%s::oid[]) AND NOT attisdropped GROUP BY 1"""
 
 
 def plan_cautions(
@@ -71,8 +69,7 @@ def _cautions_by_table(
         yield blocker.text
     triggers = describe_triggers(session, live)
     references = catalog.references(session, live)
-    children = [key.child.root for key in references]
-    child_columns = dict(session.execute(COLUMN_NAMES, [children]).fetchall())
+    child_columns = catalog.column_names(session, [key.child.root for key in references])
     counted = list(zip(tables, report.tables, strict=True))
     with_conflicts = {staged.live.table.oid for staged, counts in counted if counts.conflicts}
     for staged, counts in counted:
@@ -152,7 +149,7 @@ def _number_cautions(
     numbers: list[str],
     references: Sequence[Reference],
     with_conflicts: Collection[int],
-    child_columns: dict[int, list[str]],
+    child_columns: Sequence[tuple[int, str, str]],
 ) -> Iterator[str]:
     """Yield warnings about reverted `numbers` that the rows of another table may add up to, or have copied.
 
@@ -168,7 +165,7 @@ def _number_cautions(
                 f"Some rows of {child} have conflicts, so any total of them in {name} may stay wrong. "
                 f"Recount it after the repair. The reverted numbers are: {format_names(numbers)}."
             )
-        namesakes = [column for column in child_columns.get(child_oid, ()) if column in numbers]
+        namesakes = [column for owner, _, column in child_columns if owner == child_oid and column in numbers]
         if namesakes:
             yield (
                 f"{child} refers to {name}, and also has {format_names(namesakes)}. Wrong values that were "

@@ -8,11 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from jobs.repair.engine.model.report import TableReport
-from jobs.repair.engine.planning.partition_moves import key_without_partitioning
 from jobs.repair.engine.planning.selecting import numbers_of
 from jobs.repair.engine.staging.sets import hashed_joins
 from jobs.repair.engine.staging.staged import Staged, has_rows
-from jobs.repair.engine.tables.catalog import qualified, same_text
+from jobs.repair.engine.tables.catalog import key_without_partitioning, qualified, same_text
 from jobs.repair.engine.tables.key_columns import sequence_columns
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
@@ -20,16 +19,6 @@ from pgbr.util.text import pluralize
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 UUID = "^([0-9a-f]{4}-?){8}$"
-# The columns whose default calls a volatile function, such as gen_random_uuid().
-VOLATILE_DEFAULTS = """
-SELECT attname::text FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum),
-    regexp_matches(adbin::text, ':funcid ([0-9]+)', 'g') AS called JOIN pg_proc p ON p.oid = called[1]::oid
-WHERE adrelid = %s AND provolatile = 'v'
-"""
-FOREIGN_KEY_COLUMNS = """
-SELECT attname::text FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
-WHERE contype = 'f' AND conrelid = %s
-"""
 
 
 def warnings(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
@@ -66,10 +55,9 @@ def _count_missed(session: Session, staged: Staged) -> int:
 def _generated_columns(session: Session, staged: Staged, own_key: list[str], rows: str) -> list[str]:
     """Return the columns of the key that the server fills, or in which `rows` have an application's UUIDs."""
     live = staged.live
-    oid = live.table.oid
-    generated = {column.name for column in sequence_columns(session, oid)}
-    generated.update(name for (name,) in session.execute(VOLATILE_DEFAULTS, [oid]))
-    referring = {name for (name,) in session.execute(FOREIGN_KEY_COLUMNS, [oid])}
+    generated = {column.name for column in sequence_columns(session, live.table.oid)}
+    generated.update(column.name for column in live.columns if column.has_volatile_default)
+    referring = {column.name for column in live.columns if column.has_foreign_key}
     # Several UUIDs in one key usually refer to other rows, even without foreign keys.
     if len(own_key) == 1 and own_key[0] not in referring:
         (value,) = qualified("p", own_key)

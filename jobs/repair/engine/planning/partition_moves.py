@@ -6,24 +6,17 @@ from psycopg import sql
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.tables.catalog import Description, compare, qualified, same_text
+from jobs.repair.engine.tables.catalog import (
+    Description,
+    compare,
+    key_without_partitioning,
+    qualified,
+    same_text,
+)
 from jobs.repair.engine.tables.key_columns import seems_unique
 from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
-
-PARTITIONING_COLUMNS = """
-SELECT attname::text FROM pg_partition_tree(%s::oid) JOIN pg_partitioned_table ON partrelid = relid
-JOIN pg_attribute ON attrelid = relid AND attnum = ANY (partattrs)
-"""
-
-
-def key_without_partitioning(session: Session, live: Description) -> list[str]:
-    """Return the columns of the key that a move keeps, or none if the table has no partitions."""
-    if live.table.kind != "p":
-        return []
-    partitioning = {name for (name,) in session.execute(PARTITIONING_COLUMNS, [live.table.oid])}
-    return [name for name in live.key if name not in partitioning]
 
 
 def mark_moved(session: Session, staged: Staged) -> None:

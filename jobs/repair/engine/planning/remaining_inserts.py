@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
-from jobs.repair.engine.planning.partition_moves import key_without_partitioning
 from jobs.repair.engine.staging.staged import Loader, Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
-from jobs.repair.engine.tables.catalog import as_text, column_list
+from jobs.repair.engine.tables.catalog import as_text, column_list, key_without_partitioning
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from psycopg import DataError, InternalError, ProgrammingError
 
 from jobs.repair.engine.staging.staged import Staged, has_rows
-from jobs.repair.engine.tables.catalog import LiveColumn
+from jobs.repair.engine.tables.catalog import LiveColumn, stored_defaults
 from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
@@ -19,12 +19,6 @@ from pgbr.util.text import quote_identifier
 
 # A default can also fail here because it needs a setting, or a schema that the role may not name.
 PROBE_ERRORS = (ProgrammingError, DataError, InternalError)
-# ADD COLUMN stores the value of the existing rows with each partition, until that is rewritten.
-STORED_VALUES = """
-SELECT array_agg(DISTINCT quote_literal(array_to_string(attmissingval, ''))) FILTER (WHERE atthasmissing),
-    bool_or(relfilenode NOT IN (0, c.oid))
-FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE attrelid = ANY (%s::oid[]) AND attname = %s
-"""
 
 
 def find_first_values(session: Session, staged: Staged) -> None:
@@ -33,7 +27,7 @@ def find_first_values(session: Session, staged: Staged) -> None:
         return
     oids = [table.oid for table in queries.with_partitions(session, [staged.live.table])]
     for column in staged.later_columns:
-        ((stored, was_rewritten),) = session.execute(STORED_VALUES, [oids, column.name])
+        stored, was_rewritten = stored_defaults(session, oids, column.name)
         if stored:
             staged.first_values[column.name] = stored
         elif not column.has_default:

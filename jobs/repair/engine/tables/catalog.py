@@ -44,10 +44,28 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE
     t.typnamespace = 'pg_catalog'::regnamespace, a.attnotnull,
     a.atthasdef OR a.attidentity <> '' OR t.typdefaultbin IS NOT NULL,
     ({TYPE_CHAIN} SELECT format_type(oid, typmod) FROM chain ORDER BY depth DESC LIMIT 1),
-    COALESCE(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(t.typdefaultbin, 0), '')
+    COALESCE(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(t.typdefaultbin, 0), ''),
+    EXISTS (SELECT FROM regexp_matches(d.adbin::text, ':funcid ([0-9]+)', 'g') AS called
+        WHERE (SELECT provolatile FROM pg_proc WHERE oid = called[1]::oid) = 'v'),
+    EXISTS (SELECT FROM pg_constraint
+        WHERE contype = 'f' AND conrelid = a.attrelid AND a.attnum = ANY (conkey))
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
+"""
+COLUMN_NAMES = """
+SELECT attrelid::bigint, attrelid::regclass::text, attname::text FROM pg_attribute
+WHERE attrelid = ANY (%s::oid[]) AND NOT attisdropped ORDER BY attname
+"""
+PARTITIONING_COLUMNS = """
+SELECT attname::text FROM pg_partition_tree(%s::oid) JOIN pg_partitioned_table ON partrelid = relid
+JOIN pg_attribute ON attrelid = relid AND attnum = ANY (partattrs)
+"""
+# ADD COLUMN stores the value of the existing rows with each partition, until that is rewritten.
+STORED_DEFAULTS = """
+SELECT array_agg(DISTINCT quote_literal(array_to_string(attmissingval, ''))) FILTER (WHERE atthasmissing),
+    bool_or(relfilenode NOT IN (0, c.oid))
+FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE attrelid = ANY (%s::oid[]) AND attname = %s
 """
 # Equality is strategy 3 of a B-tree, which is the only kind of unique index.
 INDEXES = f"""
@@ -119,7 +137,8 @@ class LiveColumn:
     """`collate` is a COLLATE clause with a leading space, or "". `generated` is its expression, or "".
 
     `base_type` is `type` without its domains. `default` is the expression of the column's default or its
-    domain's, or "". An identity column `has_default` without such an expression.
+    domain's, or "". An identity column `has_default` without such an expression. A volatile default calls a
+    function such as gen_random_uuid().
     """
 
     name: str
@@ -133,6 +152,8 @@ class LiveColumn:
     has_default: bool = False
     base_type: str = ""
     default: str = ""
+    has_volatile_default: bool = False
+    has_foreign_key: bool = False
 
     def is_generated_from(self, names: Iterable[str]) -> bool:
         """Return whether the column's expression may read one of these columns, as its text shows."""
@@ -250,6 +271,25 @@ class Description:
 def describe(session: Session, table: Table) -> Description:
     columns = [LiveColumn(*row) for row in session.execute(COLUMNS, [table.oid])]
     return Description(table, columns, next((one for one in unique_indexes(session, table) if one.key), None))
+
+
+def column_names(session: Session, oids: Iterable[int]) -> list[tuple[int, str, str]]:
+    """Return the table's OID, the table's name and the name of each column of many tables, in one query."""
+    return session.execute(COLUMN_NAMES, [list(oids)]).fetchall()
+
+
+def key_without_partitioning(session: Session, live: Description) -> list[str]:
+    """Return the columns of the key that a move to another partition keeps, or none without partitions."""
+    if live.table.kind != "p":
+        return []
+    partitioning = {name for (name,) in session.execute(PARTITIONING_COLUMNS, [live.table.oid])}
+    return [name for name in live.key if name not in partitioning]
+
+
+def stored_defaults(session: Session, oids: list[int], name: str) -> tuple[list[str], bool]:
+    """Return the literals that ADD COLUMN gave the rows of these tables, and whether one was rewritten."""
+    ((literals, was_rewritten),) = session.execute(STORED_DEFAULTS, [oids, name])
+    return literals or [], bool(was_rewritten)
 
 
 def unique_indexes(session: Session, table: Table) -> list[UniqueIndex]:

@@ -1,31 +1,56 @@
-"""The columns of a database that probably refer to a row, by a foreign key or by their names.
+"""The references between all tables of a database, by foreign keys or by the names of columns.
 
-These guesses only order lists and shape advice. `catalog.REFERS_BY_NAME` is stricter, because it can make a
-row a conflict.
+The guesses of `read_links` only order lists and shape advice. `catalog.REFERS_BY_NAME` is stricter, because
+it can make a row a conflict.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from jobs.repair.engine.tables.catalog import ROOT
+from jobs.repair.engine.tables.catalog import REFERS_BY_NAME, ROOT
+from jobs.restore.tables.foreign_keys import COLUMNS
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.undo_names import is_not_undo
 
 # ruff: noqa: S608  the queries are built from constants
 
-NAMES = """ARRAY(SELECT attname::text FROM unnest({numbers}) WITH ORDINALITY AS listed (attnum, place)
-    JOIN pg_attribute USING (attnum) WHERE attrelid = {table} ORDER BY place)"""
 FOREIGN_KEYS = f"""
-SELECT DISTINCT {ROOT.format("conrelid")}, {NAMES.format(numbers="conkey", table="conrelid")},
-    {ROOT.format("confrelid")}, {NAMES.format(numbers="confkey", table="confrelid")}
-FROM pg_constraint WHERE contype = 'f'
+SELECT DISTINCT {ROOT.format("conrelid")}, {COLUMNS.format("conkey", "conrelid")},
+    {ROOT.format("confrelid")}, {COLUMNS.format("confkey", "confrelid")}
+FROM pg_constraint k WHERE contype = 'f'
+"""
+WITH_PARENTS = """
+WITH RECURSIVE family (member) AS (
+    SELECT unnest(%s::oid[]) UNION SELECT confrelid FROM family
+    JOIN pg_constraint ON contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = member
+) SELECT member::bigint FROM family
+"""
+REFERRING = f"""
+WITH RECURSIVE keys AS (
+    SELECT {ROOT.format("conrelid")} AS child, {ROOT.format("confrelid")} AS parent,
+        confdeltype IN ('n', 'd') AS clears
+    FROM pg_constraint WHERE contype = 'f'
+), reached (id, clears) AS (
+    SELECT child, clears FROM keys WHERE parent = %s::oid
+    UNION SELECT child, keys.clears FROM reached JOIN keys ON parent = id
+    WHERE NOT reached.clears AND id <> ALL (%s::oid[]))
+SELECT id::bigint, nspname::text, relname::text, clears FROM reached JOIN pg_class c ON c.oid = id
+JOIN pg_namespace n ON n.oid = relnamespace ORDER BY 2, 3
+"""
+REFERRING_BY_NAME = f"""
+SELECT DISTINCT c.relname::text FROM pg_class t JOIN pg_class c USING (relnamespace)
+JOIN pg_attribute ON attrelid = c.oid
+WHERE t.oid = %s::oid AND c.oid <> ALL (%s::oid[]) AND c.relkind IN ('r', 'p')
+AND NOT c.relispartition AND {is_not_undo("c.relname")} AND {REFERS_BY_NAME}
+ORDER BY 1
 """
 TABLES = f"""
 SELECT c.oid, relnamespace, relname::text, (
-    SELECT {NAMES.format(numbers="conkey", table="conrelid")} FROM pg_constraint
+    SELECT {COLUMNS.format("conkey", "conrelid")} FROM pg_constraint k
     WHERE conrelid = c.oid AND contype IN ('p', 'u') ORDER BY contype, oid LIMIT 1
 ), ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND attname ~* '.id$')
 FROM pg_class c WHERE relkind IN ('r', 'p') AND NOT relispartition AND c.oid >= 16384
@@ -48,10 +73,34 @@ class Links(NamedTuple):
     references: list[tuple[Key, Key]]
 
 
-def read_links(session: Session) -> Links:
-    links = Links({}, [])
+def declared_links(session: Session) -> list[tuple[Key, Key]]:
+    """Return the child's and the parent's columns of every foreign key."""
+    links = []
     for child, child_columns, parent, parent_columns in session.execute(FOREIGN_KEYS):
-        links.references.append((Key(child, tuple(child_columns)), Key(parent, tuple(parent_columns))))
+        links.append((Key(child, tuple(child_columns)), Key(parent, tuple(parent_columns))))
+    return links
+
+
+def with_declared_parents(session: Session, oids: list[int]) -> list[int]:
+    """Return the given tables, and all that they refer to by foreign keys, directly or through others."""
+    return [oid for (oid,) in session.execute(WITH_PARENTS, [oids])]
+
+
+def referring_tables(session: Session, oid: int, ends: Collection[int]) -> list[tuple[int, str, str, bool]]:
+    """Return the tables that refer to a table, directly or through others that are not among `ends`.
+
+    Each has its OID, its schema, its name, and whether a DELETE only clears its reference.
+    """
+    return session.execute(REFERRING, [oid, list(ends)]).fetchall()
+
+
+def referring_by_name(session: Session, oid: int, excluded: Collection[int]) -> list[str]:
+    """Return the names of the tables in a table's schema that refer to it only by a column's name."""
+    return [name for (name,) in session.execute(REFERRING_BY_NAME, [oid, list(excluded)])]
+
+
+def read_links(session: Session) -> Links:
+    links = Links({}, declared_links(session))
     declared = {child for child, _ in links.references}
     tables = session.execute(TABLES).fetchall()
     by_stem: dict[int, dict[str, Key]] = defaultdict(dict)  # for each schema

@@ -9,37 +9,15 @@ from collections import defaultdict
 from collections.abc import Collection
 
 from jobs.repair.engine.model.changes import Changes
-from jobs.repair.engine.tables.catalog import REFERS_BY_NAME, ROOT, Description, describe
+from jobs.repair.engine.tables.catalog import Description, describe
 from jobs.repair.engine.tables.column_names import name_pattern
+from jobs.repair.engine.tables.links import referring_by_name, referring_tables
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.util.text import join_names
 
-# ruff: noqa: S608  the queries are built from constants
-
 MAX_TABLES_NAMED = 100
-# The tables that refer to a table directly or through others, and whether a DELETE only clears that.
-REFERRING = f"""
-WITH RECURSIVE keys AS (
-    SELECT {ROOT.format("conrelid")} AS child, {ROOT.format("confrelid")} AS parent,
-        confdeltype IN ('n', 'd') AS clears
-    FROM pg_constraint WHERE contype = 'f'
-), reached (id, clears) AS (
-    SELECT child, clears FROM keys WHERE parent = %(oid)s::oid
-    UNION SELECT child, keys.clears FROM reached JOIN keys ON parent = id
-    WHERE NOT reached.clears AND id <> ALL (%(selected)s::oid[]))
-SELECT id::bigint, nspname::text, relname::text, clears FROM reached JOIN pg_class c ON c.oid = id
-JOIN pg_namespace n ON n.oid = relnamespace ORDER BY 2, 3
-"""
-BY_NAME = f"""
-SELECT DISTINCT c.relname::text FROM pg_class t JOIN pg_class c USING (relnamespace)
-JOIN pg_attribute ON attrelid = c.oid
-WHERE t.oid = %(oid)s::oid AND c.oid <> ALL (%(selected)s::oid[]) AND c.relkind IN ('r', 'p')
-AND NOT c.relispartition AND {is_not_undo("c.relname")} AND {REFERS_BY_NAME}
-ORDER BY 1
-"""
 MISSING_ROWS = (
     "These tables refer to {table}, but are not selected: {names}. If their rows were deleted too, by a "
     "cascade or by the application, add them to `--table`."
@@ -81,7 +59,6 @@ def add_referring(
 
     `selected` has the OIDs of the repair's tables. If it `has_updates`, it restores their references too.
     """
-    parameters = {"oid": live.table.oid, "selected": list(selected)}
     found: dict[str, list[str]] = defaultdict(list)
 
     def add(text: str, schema: str, name: str) -> None:
@@ -93,7 +70,7 @@ def add_referring(
             text = KEYLESS
         found[text].append(name_pattern(schema, name))
 
-    for oid, schema, name, clears in session.execute(REFERRING, parameters):
+    for oid, schema, name, clears in referring_tables(session, live.table.oid, selected):
         is_cut = is_narrowed and oid == live.table.oid
         if clears and (is_cut or oid not in selected or not has_updates):
             found[CLEARED].append(name_pattern(schema, name))
@@ -101,7 +78,7 @@ def add_referring(
             add(MISSING_ROWS, schema, name)
         elif is_cut:
             found[ITSELF].append(name)
-    for (name,) in session.execute(BY_NAME, parameters):
+    for name in referring_by_name(session, live.table.oid, selected):
         add(UNDECLARED, live.table.schema, name)
     for text, names in found.items():
         changes.warnings.append(text.format(table=live.name, names=join_names(names, MAX_TABLES_NAMED)))

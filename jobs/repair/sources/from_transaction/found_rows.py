@@ -10,6 +10,7 @@ from pathlib import Path
 
 from jobs.repair.engine.model.changes import PARTS, Changes, Part, TableChanges, rows_file
 from jobs.repair.engine.tables.key_columns import COLUMN_SEQUENCES, IS_PLAIN, named_parents
+from jobs.repair.engine.tables.links import with_declared_parents
 from jobs.repair.sources.from_transaction import refusals
 from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session
@@ -27,12 +28,6 @@ TREE_FILES = """
 SELECT d.oid::bigint, c.relfilenode::bigint, root::bigint
 FROM pg_database d, pg_class c, coalesce(pg_partition_root(c.oid)::oid, c.oid) AS root
 WHERE d.datname = current_database() AND c.relkind = 'r' AND root = ANY (%s::oid[])
-"""
-WITH_PARENTS = """
-WITH RECURSIVE family (member) AS (
-    SELECT unnest(%s::oid[]) UNION SELECT confrelid FROM family
-    JOIN pg_constraint ON contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = member
-) SELECT member::bigint FROM family
 """
 
 
@@ -96,8 +91,7 @@ class FoundRows:
 
 def with_parents(session: Session, tables: list[int]) -> list[int]:
     """Return the given tables, and all that they refer to by foreign keys or by a column's name."""
-    members = tables + named_parents(session, tables)
-    return [oid for (oid,) in session.execute(WITH_PARENTS, [members])]
+    return with_declared_parents(session, tables + named_parents(session, tables))
 
 
 def tree_files(session: Session, tables: list[int]) -> dict[int, int]:
