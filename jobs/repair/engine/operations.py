@@ -48,7 +48,6 @@ from jobs.restore.tables import journal as journals
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import Journal, SequencePosition
-from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.tables.transaction import begin
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
@@ -243,7 +242,7 @@ def _planned(
     """Plan the changes, and yield the foreign keys and the counts. The owner sees all rows in the block."""
     live = [staged.live.table for staged in tables]
     references = catalog.references(session, live)
-    with suspended(session, catalog.restricted_tables(session, live), FORCED_ROW_SECURITY):
+    with catalog.seeing_all_rows(session, live):
         statements: list[str] = []
         for staged in tables:
             numbers = counters.changed_counters(staged, references)

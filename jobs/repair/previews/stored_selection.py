@@ -24,7 +24,6 @@ from jobs.repair.selections.table_patterns import match_tables
 from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
-from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize
@@ -267,7 +266,7 @@ def _add_unchanged_parents(session: Session, parent: Staged, link: Reference, ro
     live = parent.live
     fitting = set(parent.names).difference(parent.fit.unfit)
     names = [column.name for column in live.columns if column.name in fitting]
-    with suspended(session, catalog.restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
+    with catalog.seeing_all_rows(session, [live.table]):
         return _add_parents(session, link, rows, live.source, names)
 
 

@@ -9,13 +9,12 @@ from typing import NamedTuple
 from psycopg import DataError, sql
 
 from jobs.repair.engine.staging.staged import Staged, has_rows
-from jobs.repair.engine.tables.catalog import restricted_tables, same_text
+from jobs.repair.engine.tables.catalog import quoted, same_text, seeing_all_rows
 from jobs.repair.engine.tables.errors import NAME_ERRORS
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, sequence_columns_by_table
 from jobs.restore.tables import sequences
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import quote_identifier
@@ -93,7 +92,7 @@ def _candidate_query(written: _Written) -> str:
 
 def advancing_statement(session: Session, position: SequencePosition) -> str:
     """Return SQL for a user that advances a sequence, and does nothing once that has passed the position."""
-    name = ".".join(map(quote_identifier, position.key))
+    name = quoted(position.key)
     ((increment,),) = session.execute(sequences.INCREMENT, position.key)
     is_behind = f"last_value {'<=' if increment > 0 else '>='} {position.value}"
     return f"SELECT setval({sql.quote(name)}, {position.value}) FROM {name} WHERE {is_behind};"
@@ -101,7 +100,7 @@ def advancing_statement(session: Session, position: SequencePosition) -> str:
 
 def is_advanced_by(statement: str, sequence: RelationKey) -> bool:
     """Return whether a result of `advancing_statement` is for this sequence."""
-    return sql.quote(".".join(map(quote_identifier, sequence))) in statement
+    return sql.quote(quoted(sequence)) in statement
 
 
 def _position_for(
@@ -168,7 +167,7 @@ def _position_for_id(
         ) AS gaps (number, free)
         ORDER BY free <= {column.increment}, greatest(number, {highest}),
             free DESC, number < {first} DESC, number DESC LIMIT 1"""
-    with suspended(session, restricted_tables(session, [staged.live.table]), FORCED_ROW_SECURITY):
+    with seeing_all_rows(session, [staged.live.table]):
         ((best, free),) = session.execute(query.encode())
     if source and best < reached < best + free - column.margin:  # No key is near the source's position.
         return source
@@ -245,6 +244,6 @@ def _lowest_other(session: Session, written: _Written, condition: str) -> int | 
     live = staged.live
     query = f"""SELECT {column.number("l")} FROM {live.source} l WHERE {condition}
         AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE {live.same_key("l", "p")}) ORDER BY 1 LIMIT 1"""
-    with suspended(session, restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
+    with seeing_all_rows(session, [live.table]):
         found = session.execute(query.encode()).fetchone()
     return None if found is None else int(found[0])

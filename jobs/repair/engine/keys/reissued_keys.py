@@ -123,8 +123,7 @@ def _load_condition(
     number = key.number("x")
     condition = f"{number} > {reissued.after}"
     if not reissued.was_truncated and session.execute(sequences.INCREMENT, key.sequence).rowcount:
-        sequence = ".".join(map(quote_identifier, key.sequence))
-        position = f"SELECT last_value - (NOT is_called)::int FROM {sequence}"
+        position = f"SELECT last_value - (NOT is_called)::int FROM {catalog.quoted(key.sequence)}"
         condition += f" AND {number} <= greatest({reissued.reached}, ({position}))"
     if not reissued.groups:
         return condition

@@ -19,7 +19,6 @@ from jobs.repair.engine.staging.sets import LINKS, hashed_joins, link_changes
 from jobs.repair.engine.staging.staged import Staged, describe_changes
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import column_list, qualified, same_text
-from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -37,7 +36,7 @@ def combine_changes(session: Session, staged: Staged, keep_columns: Collection[s
     if has_changes:
         table = staged.live.table
         numbers = counters.changed_counters(staged, catalog.references(session, [table]))
-        with suspended(session, catalog.restricted_tables(session, [table]), FORCED_ROW_SECURITY):
+        with catalog.seeing_all_rows(session, [table]):
             _take_back(session, staged, matching.column_states(staged, keep_columns, numbers))
         with hashed_joins(session):
             _keep_later_rows(session, staged)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from psycopg import sql
@@ -14,6 +15,7 @@ from psycopg import sql
 from jobs.restore.tables import foreign_keys, queries
 from jobs.restore.tables.batches import fetch_each
 from jobs.restore.tables.queries import Table
+from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import quote_identifier
@@ -251,7 +253,7 @@ class Description:
 
     @property
     def quoted(self) -> str:
-        return ".".join(map(quote_identifier, self.table.key))
+        return quoted(self.table.key)
 
     @property
     def source(self) -> str:
@@ -319,6 +321,15 @@ def restricted_tables(session: Session, tables: Sequence[Table]) -> list[Table]:
     for key in references(session, tables):
         oids += [key.child.root, key.parent.root]
     return queries.tables_by_oid(session, [oid for (oid,) in session.execute(RESTRICTED, [oids])])
+
+
+def seeing_all_rows(session: Session, tables: Sequence[Table]) -> AbstractContextManager[None]:
+    """Return a context in which the row security of `restricted_tables` hides no rows from their owner."""
+    return suspended(session, restricted_tables(session, tables), FORCED_ROW_SECURITY)
+
+
+def quoted(key: tuple[str, str]) -> str:
+    return ".".join(map(quote_identifier, key))
 
 
 def column_list(names: Iterable[str]) -> str:

@@ -12,12 +12,11 @@ from jobs.repair.engine.tables.catalog import (
     End,
     Reference,
     describe,
-    restricted_tables,
+    seeing_all_rows,
 )
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.restore.tables import queries
 from jobs.restore.tables.batches import fetch_each
-from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -171,5 +170,5 @@ def seems_unique(session: Session, live: Description, name: str) -> bool:
 
 def _holds_for_first_rows(session: Session, live: Description, aggregate: str) -> bool:
     query = f"SELECT {aggregate} FROM (SELECT * FROM {live.source} LIMIT {MAX_ROWS_READ}) AS sample"
-    with suspended(session, restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
+    with seeing_all_rows(session, [live.table]):
         return session.execute(query).fetchone() == (True,)

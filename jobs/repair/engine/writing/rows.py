@@ -11,7 +11,7 @@ from typing import NamedTuple
 from jobs.repair.engine.model.changes import SIDES, ChangedColumn, Part, Side, TableChanges
 from jobs.repair.engine.model.report import RepairReport, TableReport
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.tables.catalog import CASCADE, Reference, column_list, qualified, same_text
+from jobs.repair.engine.tables.catalog import CASCADE, Reference, column_list, qualified, quoted, same_text
 from jobs.repair.engine.tables.column_mapping import rename_columns
 from jobs.restore.tables import foreign_keys, kept_access, queries
 from jobs.restore.tables.batches import run_together
@@ -43,10 +43,6 @@ def undo_key(journal: Journal, index: int, side: Side, *, skipped: bool = False)
     if skipped:
         name += "_skipped"
     return journal.schema, name
-
-
-def quoted(key: tuple[str, str]) -> str:
-    return ".".join(map(quote_identifier, key))
 
 
 def write_rows(

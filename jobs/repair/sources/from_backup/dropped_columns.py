@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from itertools import dropwhile, pairwise
 
 from jobs.repair.engine.model.changes import DroppedColumn
+from jobs.repair.engine.tables.catalog import quoted
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.restore.preflight.money import CONSTANT
 from jobs.restore.tables.missing_objects import INDEXES, VIEWS, describe, index_key
@@ -101,7 +102,7 @@ class ColumnRecreation:
         """Add what CREATE TABLE says about the columns, unless the partition gets it from its parent."""
         root, definition = self._roots[key], self._dump.definitions[key]
         parent = next(iter(self._dump.lineage(key)[1:]), ("", ""))
-        table = ".".join(map(quote_identifier, key))
+        table = quoted(key)
         for name in (column.name for column in self._dropped[root]):
             own = dict(self._options(key, name).items() - self._options(parent, name).items())
             alter = f"ALTER TABLE {table} ALTER COLUMN {quote_identifier(name)} SET"
@@ -199,8 +200,7 @@ def not_null_advice(table: str, column: DroppedColumn) -> str:
 def _statements_of(entry: Entry) -> Iterator[str]:
     yield entry.definition if entry.kind == "DEFAULT" else ONLY.sub(r"\1 ", entry.definition)
     if entry.kind == "SEQUENCE" and entry.definition.startswith("CREATE"):
-        name = f"{quote_identifier(entry.schema)}.{quote_identifier(entry.name)}"
-        yield f"ALTER SEQUENCE {name} OWNER TO {quote_identifier(entry.owner)}"
+        yield f"ALTER SEQUENCE {quoted((entry.schema, entry.name))} OWNER TO {quote_identifier(entry.owner)}"
 
 
 def _values(text: str) -> list[str]:

@@ -13,7 +13,7 @@ from psycopg import DataError, sql
 
 from jobs.repair.engine.staging.staged import COPY_BYTES
 from jobs.repair.engine.tables import live_table
-from jobs.repair.engine.tables.catalog import column_list
+from jobs.repair.engine.tables.catalog import column_list, quoted
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.staged_rows import StagedRows
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables, copied_columns
@@ -104,7 +104,7 @@ class StateLoader:
                 self._session.execute("SET LOCAL TimeZone = UTC")
             self.warnings += live_table.lift_row_security(self._session, table.live)
             for key in parts:
-                query = f"SELECT {columns} FROM ONLY {'.'.join(map(quote_identifier, key))}"
+                query = f"SELECT {columns} FROM ONLY {quoted(key)}"
                 file.writelines(live_table.copy_out(self._session, query, self._encoding or "UTF8"))
 
     def _copy_in(self, table: ComparedTable, path: Path, rows: StagedRows) -> int:
