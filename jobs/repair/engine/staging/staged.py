@@ -97,57 +97,24 @@ class Staged:
     unknown_columns: set[str] = field(default_factory=set)
     has_repeated_keys: bool = False
 
-    @property
-    def old(self) -> str:
-        return f"pg_temp.pgbr_old_{self.index}"
-
-    @property
-    def new(self) -> str:
-        return f"pg_temp.pgbr_new_{self.index}"
-
-    @property
-    def plan(self) -> str:
-        return f"pg_temp.pgbr_plan_{self.index}"
-
-    @property
-    def interleaved(self) -> str:
-        return f"pg_temp.pgbr_interleaved_{self.index}"
+    def __post_init__(self) -> None:
+        """Name the temporary tables."""
+        self.old = f"pg_temp.pgbr_old_{self.index}"
+        self.new = f"pg_temp.pgbr_new_{self.index}"
+        self.plan = f"pg_temp.pgbr_plan_{self.index}"
+        self.interleaved = f"pg_temp.pgbr_interleaved_{self.index}"
+        self.commits = f"pg_temp.pgbr_commits_{self.index}"
+        self.ends = f"pg_temp.pgbr_ends_{self.index}"
+        self.groups = f"pg_temp.pgbr_groups_{self.index}"
+        self.remaining = f"pg_temp.pgbr_remaining_{self.index}"
+        self.similar = f"pg_temp.pgbr_similar_{self.index}"
+        self.unselected = f"pg_temp.pgbr_unselected_{self.index}"
+        self.displaced = f"pg_temp.pgbr_displaced_{self.index}"
+        self.written = f"pg_temp.pgbr_written_{self.index}"
 
     @property
     def is_set(self) -> bool:
         return self.fit.hints.is_set
-
-    @property
-    def commits(self) -> str:
-        return f"pg_temp.pgbr_commits_{self.index}"
-
-    @property
-    def ends(self) -> str:
-        return f"pg_temp.pgbr_ends_{self.index}"
-
-    @property
-    def groups(self) -> str:
-        return f"pg_temp.pgbr_groups_{self.index}"
-
-    @property
-    def remaining(self) -> str:
-        return f"pg_temp.pgbr_remaining_{self.index}"
-
-    @property
-    def similar(self) -> str:
-        return f"pg_temp.pgbr_similar_{self.index}"
-
-    @property
-    def unselected(self) -> str:
-        return f"pg_temp.pgbr_unselected_{self.index}"
-
-    @property
-    def displaced(self) -> str:
-        return f"pg_temp.pgbr_displaced_{self.index}"
-
-    @property
-    def written(self) -> str:
-        return f"pg_temp.pgbr_written_{self.index}"
 
     @property
     def pairs(self) -> str:
