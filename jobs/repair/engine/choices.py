@@ -183,7 +183,7 @@ def _refuse_second_time(staged: Staged, policy: Policy) -> None:
     job_id = policy.repaired_before.get(staged.live.name) or policy.repaired_before.get("")
     if job_id is None:
         return
-    if not staged.live.key and (staged.has_inserts or staged.has_deletes or staged.changed):
+    if not staged.live.key and staged.kinds:
         danger = "it has no key, so its rows could be duplicated or lost"
     elif counters := set(staged.adjusted).intersection(staged.changed):
         danger = f"{format_names(counters)} could be adjusted twice"

@@ -11,7 +11,7 @@ from jobs.repair.engine.model.changes import TEXT_SETTINGS, ChangedColumn, Table
 from jobs.repair.engine.model.report import KINDS
 from jobs.repair.engine.planning import selecting
 from jobs.repair.engine.staging import sets
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Reference, column_list, qualified
 from jobs.repair.engine.tables.column_names import find_qualified, name_pattern, names_in_table
@@ -163,11 +163,10 @@ class _Parts:
         return selecting.NO_ROWS
 
     def affects(self, session: Session, staged: Staged) -> bool:
-        if session.execute(f"{self.replaced(staged)} LIMIT 1").rowcount:
+        if has_rows(session, f"({self.replaced(staged)}) r"):
             return True
-        present = {"deleted": staged.has_inserts, "updated": staged.changed, "inserted": staged.has_deletes}
         has_column = not set(staged.changed).isdisjoint(self.columns[staged.live.table])
-        return has_column or any(present[kind] for kind in self.kinds)
+        return has_column or not self.kinds.isdisjoint(staged.kinds)
 
 
 def _keep_matches(session: Session, staged: Staged, by_old: list[str], by_new: list[str]) -> None:

@@ -162,9 +162,8 @@ def _pairs_in_table(session: Session, staged: Staged) -> Iterator[str]:
         if len(key) == 1 and types[name] == types[key[0]]:
             pairs.append(([name], key))
     for child_columns, parent_columns in pairs:
-        yield f"""{_kept_inserts(staged)} p JOIN {staged.plan} c
-            ON {catalog.as_text("c", child_columns)} = {catalog.as_text("p", parent_columns)}
-            WHERE c.pgbr_action = 'delete' AND c.pgbr_conflict IS NULL"""
+        yield f"""{_kept_inserts(staged)} p JOIN {staged.planned("delete")} c
+            ON {catalog.as_text("c", child_columns)} = {catalog.as_text("p", parent_columns)}"""
 
 
 def count_warnings(session: Session, tables: Sequence[Staged]) -> Iterator[str]:

@@ -14,7 +14,7 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging import edits
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
-from jobs.repair.engine.tables.catalog import Reference, as_text
+from jobs.repair.engine.tables.catalog import Reference, same_text
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.restore.tables.triggers import check_repack, describe_triggers
@@ -175,7 +175,6 @@ def _number_cautions(
 
 def _count_identical(session: Session, staged: Staged) -> int:
     ((count,),) = session.execute(f"""
-        SELECT count(*) FROM {staged.plan} p WHERE pgbr_action = 'insert' AND pgbr_conflict IS NULL
-        AND EXISTS (
-            SELECT FROM {staged.rows} l WHERE {as_text("l", staged.names)} = {as_text("p", staged.names)})""")
+        SELECT count(*) FROM {staged.planned("insert")} p
+        WHERE EXISTS (SELECT FROM {staged.rows} l WHERE {same_text("l", "p", staged.names)})""")
     return int(count)

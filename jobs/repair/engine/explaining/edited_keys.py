@@ -37,8 +37,7 @@ def warnings(session: Session, staged: Staged, counts: TableReport) -> Iterator[
 
 
 def _count_missed(session: Session, staged: Staged) -> int:
-    gone = f"""{staged.plan} p WHERE pgbr_action = 'none' AND pgbr_conflict IS NULL
-        AND pgbr_n IN {numbers_of(staged, "inserted")}"""
+    gone = f"{staged.planned('none')} p WHERE pgbr_n IN {numbers_of(staged, 'inserted')}"
     if not has_rows(session, gone):
         return 0
     # A row with another value in a partitioning column is already a conflict.

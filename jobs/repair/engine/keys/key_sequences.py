@@ -124,7 +124,7 @@ def _position_for(
     if source is None:
         return None
     is_ahead = f"{quote_identifier(column.name)} BETWEEN SYMMETRIC {first} AND {source.value}"
-    if not session.execute(f"{returning} AND {is_ahead} LIMIT 1").rowcount:
+    if not has_rows(session, f"({returning} AND {is_ahead}) r"):
         return None
     if not staged.live.key or staged.missing or identifies_rows(session, staged.live, column.name):
         return source
@@ -145,7 +145,7 @@ def _position_for_id(
     returning = f"SELECT {name}::numeric FROM ({_returning_rows(staged, column.name)}) r WHERE {name}"
 
     def has_returning(low: int, high: int) -> bool:
-        return bool(session.execute(f"{returning} BETWEEN {low} AND {high} LIMIT 1").rowcount)
+        return has_rows(session, f"({returning} BETWEEN {low} AND {high}) r")
 
     reached = source.last_issued if source else first - 1
     # Keys that directly follow the sequence suggest that it had been set back even before the source.

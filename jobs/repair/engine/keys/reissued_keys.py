@@ -11,11 +11,9 @@ import re
 from collections.abc import Sequence
 from itertools import product
 
-from psycopg import sql
-
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.changes import PARTS, Changes, ReissuedKeys, rows_file
-from jobs.repair.engine.staging.staged import COPY_BYTES, Staged
+from jobs.repair.engine.staging.staged import COPY_BYTES, Staged, set_conflict
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Description, Reference, as_text, qualified, same_text
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
@@ -192,8 +190,7 @@ def mark_reissued(session: Session, staged: Staged) -> None:
     # Trusting the key of a row that a transaction deleted would not bring it back, so that keeps its reason.
     actions = "'update', 'insert'" if staged.changes.is_compared else "'update'"
     session.execute(f"""
-        UPDATE {staged.plan} p
-        SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0, pgbr_columns = NULL
+        UPDATE {staged.plan} p SET {set_conflict(reasons.REUSED_KEY)}, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
         AND {has_reused_key} AND NOT ({is_the_mistakes_row})""")
 
@@ -204,6 +201,6 @@ def _mark_by_number(session: Session, staged: Staged, has_reused_key: str) -> No
     key = numbered_key(session, live)
     if key and key.is_plain and identifies_rows(session, live, key.name):
         session.execute(f"""
-            UPDATE {staged.plan} p SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0
+            UPDATE {staged.plan} p SET {set_conflict(reasons.REUSED_KEY)}
             FROM {live.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
             AND {key.number("x")} = {key.number("p")} AND {has_reused_key}""")

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
-from psycopg import sql
-
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.changes import TableChanges
-from jobs.repair.engine.staging.staged import Loader, Staged
+from jobs.repair.engine.staging.staged import Loader, Staged, set_conflict
 from jobs.repair.engine.tables.catalog import Description, as_text, column_list, references, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.repair.engine.tables.errors import without_values
@@ -63,8 +61,7 @@ def mark_reused(session: Session, staged: Staged) -> None:
         is_whole = same_text("o", "d", staged.names)
         is_untouched = f"n.pgbr_replaces AND {is_whole} AND {same_text('l', 'n', staged.names)}"
     session.execute(f"""
-        UPDATE {staged.plan} p
-        SET pgbr_conflict = {sql.quote(reasons.REUSED_KEY)}, pgbr_round = 0, pgbr_columns = NULL
+        UPDATE {staged.plan} p SET {set_conflict(reasons.REUSED_KEY)}, pgbr_columns = NULL
         FROM {staged.pairs} JOIN {staged.displaced} d USING (pgbr_n)
         JOIN {staged.rows} l ON {staged.live.same_key("l", "n")}
         WHERE p.pgbr_n = n.pgbr_n AND p.pgbr_action = 'update' AND NOT ({is_untouched})""")
@@ -81,7 +78,7 @@ def forget_present_rows(session: Session, staged: Staged) -> None:
 def replacement_warnings(session: Session, staged: Staged) -> Iterator[str]:
     """Warn of the old rows that the finished plan puts in the place of new ones."""
     if staged.changed and staged.has_replacements:
-        planned = f"SELECT pgbr_n FROM {staged.plan} WHERE pgbr_action = 'update' AND pgbr_conflict IS NULL"
+        planned = f"SELECT pgbr_n FROM {staged.planned('update')} p"
         pairs = f"{staged.pairs} WHERE n.pgbr_replaces AND pgbr_n IN ({planned})"
         yield from doubts(session, staged.live, pairs, staged.names, min_pairs=1)
 

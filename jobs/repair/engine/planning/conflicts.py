@@ -235,7 +235,7 @@ class _Round:
             skipped = f"pgbr_round < {self.number}"
             reason = reasons.PARENT_SKIPPED.format(key.parent.name)
             inserted = f"(SELECT * FROM {parent.plan} WHERE {skipped} AND pgbr_action = 'insert')"
-            updated = f"""(SELECT o.* FROM {parent.old} o JOIN {parent.new} n USING (pgbr_n)
+            updated = f"""(SELECT o.* FROM {parent.pairs}
                 WHERE pgbr_n IN (SELECT pgbr_n FROM {parent.plan} WHERE {skipped})
                 AND NOT {key.same_key("o", "n")})"""
             for parents in (inserted, updated):

@@ -9,7 +9,7 @@ from psycopg import sql
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.selecting import numbers_of
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, set_conflict
 from jobs.repair.engine.tables.catalog import Reference, column_list, qualified, same_text
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.restore.tables.batches import fetch_each, run_together
@@ -72,7 +72,7 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
             if not names:
                 continue
             marked = session.execute(f"""
-                UPDATE {total.plan} p SET pgbr_conflict = {sql.quote(reasons.PARTLY_BACK)}, pgbr_round = 0
+                UPDATE {total.plan} p SET {set_conflict(reasons.PARTLY_BACK)}
                 FROM {total.rows} l WHERE (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)
                 AND p.pgbr_action = 'update' AND p.pgbr_conflict IS NULL AND EXISTS ({related})
                 AND NOT {same_text("p", "l", names)}""")

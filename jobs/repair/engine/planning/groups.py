@@ -11,13 +11,11 @@ import json
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-from psycopg import sql
-
 from jobs.repair.engine.model.report import CommonValue, Group
 from jobs.repair.engine.planning.selecting import keep_nothing, keep_parts, numbers_of
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
-from jobs.repair.engine.tables.catalog import same_text
+from jobs.repair.engine.tables.catalog import differing_names, same_text
 from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -28,16 +26,12 @@ MAX_ROWS_READ = 10_000  # of one group, to find its most common value
 
 def find_groups(session: Session, staged: Staged) -> list[Group]:
     """Return the table's groups, the largest first, and create the table `staged.groups`."""
-    differing = ", ".join(
-        f"CASE WHEN o.pgbr_n IS NOT NULL AND NOT {same_text('o', 'n', [name])} THEN {sql.quote(name)} END"
-        for name in staged.changed
-    )
     session.execute(f"""
         CREATE TEMPORARY TABLE {staged.groups} ON COMMIT DROP AS WITH changes AS (
             SELECT pgbr_n, 'deleted' AS kind, '{{}}'::text[] AS columns FROM {staged.plan}
             UNION ALL
             SELECT n.pgbr_n, CASE WHEN o.pgbr_n IS NULL THEN 'inserted' ELSE 'updated' END,
-                array_remove(ARRAY[{differing}]::text[], NULL)
+                CASE WHEN o.pgbr_n IS NULL THEN '{{}}' ELSE {differing_names("o", "n", staged.changed)} END
             FROM {staged.new} n LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n
         ), shapes AS (
             SELECT kind, columns, least({MAX_GROUPS + 1}, row_number() OVER (

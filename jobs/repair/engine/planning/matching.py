@@ -8,7 +8,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model.reasons import BACK_TO_OLD_NUMBER, DELETED_LATER, NOT_FOUND, REWRITTEN
 from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, same_value
-from jobs.repair.engine.tables.catalog import as_text, column_list, same_text
+from jobs.repair.engine.tables.catalog import as_text, column_list, names_where, same_text
 from jobs.repair.engine.tables.column_types import adjusted_value
 from pgbr.util.text import quote_identifier
 
@@ -54,8 +54,7 @@ def _comparisons(staged: Staged, keep_columns: Collection[str], counters: Collec
         )
         yield f"""
             UPDATE {staged.plan} p SET {NOTHING_TO_DO}
-            FROM {staged.old} o JOIN {staged.new} n USING (pgbr_n)
-            JOIN {staged.rows} l ON {live.same_key("l", "o")}
+            FROM {staged.pairs} JOIN {staged.rows} l ON {live.same_key("l", "o")}
             WHERE p.pgbr_n = o.pgbr_n AND p.pgbr_tid IS NULL AND {reverted}
             AND NOT EXISTS (SELECT FROM {staged.new} x WHERE {live.same_key("x", "o")})"""
 
@@ -158,21 +157,17 @@ def final_value(staged: Staged, name: str) -> str:
 
 def _columns_in(staged: Staged, *states: str) -> str:
     """Return an array of the names of an update's columns that have one of these states."""
-    names = [
-        f"CASE WHEN s.states[{place}] IN ({', '.join(states)}) THEN {sql.quote(name)} END"
-        for place, name in enumerate(staged.changed, 1)
-    ]
-    return f"array_remove(ARRAY[{', '.join(names)}]::text[], NULL)"
+    listed = ", ".join(states)
+    return names_where({name: f"s.states[{at}] IN ({listed})" for at, name in enumerate(staged.changed, 1)})
 
 
 def _rewritten_columns(staged: Staged, first_values: Mapping[str, list[str]]) -> str:
-    """Return an array with the name of each column that was written since the row's insert, or NULL."""
+    """Return an array with the name of each column that was written since the row's insert."""
     conditions = {name: f"NOT {same_text('l', 'n', [name])}" for name in staged.names}
     for name, values in first_values.items():
         texts = ", ".join(f"ROW({value})::text" for value in values)
         conditions[name] = f"{as_text('l', [name])} NOT IN ({texts})"
-    names = [f"CASE WHEN {condition} THEN {sql.quote(name)} END" for name, condition in conditions.items()]
-    return f"ARRAY[{', '.join(names)}]::text[]"
+    return names_where(conditions)
 
 
 def _with_live_rows(staged: Staged) -> str:

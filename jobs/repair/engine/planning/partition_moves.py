@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from psycopg import sql
-
 from jobs.repair.engine.model import reasons
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, set_conflict
 from jobs.repair.engine.tables.catalog import (
     Description,
     compare,
@@ -24,8 +22,7 @@ def mark_moved(session: Session, staged: Staged) -> None:
     is_same_row = _same_row(session, staged) if staged.has_deletes else ""
     if is_same_row:
         session.execute(f"""
-            UPDATE {staged.plan} p
-            SET pgbr_action = 'delete', pgbr_conflict = {sql.quote(reasons.MOVED)}, pgbr_round = 0
+            UPDATE {staged.plan} p SET pgbr_action = 'delete', {set_conflict(reasons.MOVED)}
             FROM {staged.new} n WHERE n.pgbr_n = p.pgbr_n AND p.pgbr_action = 'none'
             AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = p.pgbr_n)
             AND EXISTS (SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (

@@ -12,7 +12,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.tables.catalog import column_list, same_text, text_array
+from jobs.repair.engine.tables.catalog import column_list, differing_names, text_array
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize
 
@@ -22,9 +22,6 @@ from pgbr.util.text import format_names, pluralize
 def find_edits(session: Session, staged: Staged) -> None:
     """Set `pgbr_edited` of each such delete, unless the key was edited. The plan must have all old rows."""
     columns = column_list(staged.names)
-    differing = ", ".join(
-        f"CASE WHEN NOT {same_text('o', 'n', [name])} THEN {sql.quote(name)} END" for name in staged.names
-    )
     # The edits are the differences between the row that a change found (o), and the last known one (n).
     # A row's first form gets a negative number, because its first change may have the same.
     session.execute(f"""
@@ -39,8 +36,8 @@ def find_edits(session: Session, staged: Staged) -> None:
         ), edited AS (
             SELECT pgbr_history, array_agg(DISTINCT pgbr_name) AS names
             FROM ordered JOIN {staged.plan} o USING (pgbr_n) JOIN known n ON n.pgbr_n = pgbr_earlier,
-                unnest(ARRAY[{differing}]::text[]) AS pgbr_name
-            WHERE pgbr_name IS NOT NULL GROUP BY pgbr_history
+                unnest({differing_names("o", "n", staged.names)}) AS pgbr_name
+            GROUP BY pgbr_history
         )
         UPDATE {staged.commits} c SET pgbr_edited = e.names FROM edited e
         WHERE e.pgbr_history = c.pgbr_history AND NOT e.names && {text_array(staged.live.key)}

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from jobs.repair.engine.model.changes import ChangedColumn
 from jobs.repair.engine.staging.fit import refuse_swapped, type_refusal
-from jobs.repair.engine.staging.staged import Staged, column_definition, describe_changes
+from jobs.repair.engine.staging.staged import Staged, column_definition, describe_changes, has_rows
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.catalog import same_text
 from jobs.repair.engine.tables.column_types import is_same_type
@@ -26,7 +26,7 @@ def require_fit(session: Session, staged: Staged) -> None:
 
     Afterwards, `staged` has only live columns.
     """
-    if staged.has_inserts or staged.has_deletes or staged.changed:
+    if staged.kinds:
         refuse_swapped(session, staged.changes, staged.live, staged.fit.hints)
         _require_columns(staged)
     if staged.fit.unfit:
@@ -88,7 +88,7 @@ def _require_lengths(session: Session, staged: Staged) -> None:
     for column, new_type in _retyped(staged):
         if length := staged.fit.lengths.get(column.name):
             rows, name = _returning(staged, column.name), quote_identifier(column.name)
-            if session.execute(f"SELECT FROM {rows} r WHERE length(r.{name}) > {length} LIMIT 1").rowcount:
+            if has_rows(session, f"{rows} r WHERE length(r.{name}) > {length}"):
                 raise JobFailed(type_refusal(staged.live, column, new_type))
 
 
@@ -117,8 +117,7 @@ def _returning(staged: Staged, name: str) -> str:
     """Return a subquery for the earlier values that a column is to get."""
     column = quote_identifier(name)
     return f"""(SELECT p.{column} FROM {staged.plan} p WHERE pgbr_action = 'insert' UNION ALL
-        SELECT o.{column} FROM {staged.old} o JOIN {staged.new} n USING (pgbr_n)
-        WHERE NOT {same_text("o", "n", [name])})"""
+        SELECT o.{column} FROM {staged.pairs} WHERE NOT {same_text("o", "n", [name])})"""
 
 
 def _some_values(session: Session, rows: str, name: str) -> str:

@@ -117,6 +117,12 @@ class Staged:
         return self.fit.hints.is_set
 
     @property
+    def kinds(self) -> set[str]:
+        """The kinds of change that the mistake made to the staged rows. A deleted row is one to insert."""
+        present = {"deleted": self.has_inserts, "updated": self.changed, "inserted": self.has_deletes}
+        return {kind for kind, is_present in present.items() if is_present}
+
+    @property
     def pairs(self) -> str:
         """The join of the updated rows' old form (o) with their new form (n)."""
         return f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
@@ -242,6 +248,11 @@ def column_definition(staged: Staged, column: LiveColumn) -> str:
     if column.name in staged.fit.lengths or column.name in staged.fit.unfit:
         stored_type = "text"  # The values that do not fit may turn out not to be needed.
     return f"{quote_identifier(column.name)} {stored_type}{column.collate}{generated}"
+
+
+def set_conflict(reason: str) -> str:
+    """Return the assignments that give a row of the plan a conflict before the first round of checks."""
+    return f"pgbr_conflict = {sql.quote(reason)}, pgbr_round = 0"
 
 
 def has_rows(session: Session, rows: str) -> bool:

@@ -60,10 +60,9 @@ def _counting_query(staged: Staged) -> str:
 
 def similar_changes(staged: Staged, others: Sequence[OtherChanges]) -> Iterator[Unselected]:
     """Yield the other transactions' changes to a table that are of a kind which the repair reverts there."""
-    reverts = {"deleted": staged.has_inserts, "updated": staged.changed, "inserted": staged.has_deletes}
     table = name_pattern(*staged.live.table.key)
     for one in others:
-        if one.oid == staged.changes.oid and reverts[one.kind]:
+        if one.oid == staged.changes.oid and one.kind in staged.kinds:
             columns = list(map(name_pattern, staged.changed)) if one.kind == "updated" else []
             yield Unselected(table, one.kind, one.rows, one.since, one.until, columns)
 

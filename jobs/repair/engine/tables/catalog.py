@@ -6,7 +6,7 @@ The session's search_path must be empty. Expressions refer to columns without na
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
@@ -338,6 +338,17 @@ def column_list(names: Iterable[str]) -> str:
 
 def text_array(texts: Iterable[str]) -> str:
     return f"ARRAY[{', '.join(map(sql.quote, texts))}]::text[]"
+
+
+def names_where(conditions: Mapping[str, str]) -> str:
+    """Return SQL for an array of the names whose condition is true."""
+    names = [f"CASE WHEN {condition} THEN {sql.quote(name)} END" for name, condition in conditions.items()]
+    return f"array_remove(ARRAY[{', '.join(names)}]::text[], NULL)"
+
+
+def differing_names(one: str, other: str, names: Iterable[str]) -> str:
+    """Return SQL for an array of those of the columns in which two rows differ."""
+    return names_where({name: f"NOT {same_text(one, other, [name])}" for name in names})
 
 
 def qualified(alias: str, names: Iterable[str]) -> list[str]:

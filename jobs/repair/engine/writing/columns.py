@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from psycopg import DataError, IntegrityError, InternalError, ProgrammingError
 
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.errors import error_without_values
 from jobs.restore.tables.foreign_keys import incoming_keys
@@ -48,7 +48,7 @@ def drop_emptied(session: Session, staged: Staged) -> Iterator[str]:
     for column in staged.changes.dropped:
         name, table = quote_identifier(column.name), staged.live.quoted
         statement = f"ALTER TABLE {table} DROP COLUMN {name}"
-        has_values = session.execute(f"SELECT FROM {table} WHERE num_nulls({name}) = 0 LIMIT 1").rowcount
+        has_values = has_rows(session, f"{table} WHERE num_nulls({name}) = 0")
         reason = "it has values that were written later" if has_values else _attempt(session, statement)
         if reason:
             yield (
