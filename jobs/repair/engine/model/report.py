@@ -18,6 +18,12 @@ MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
 MAX_TABLES_SHOWN = 10
 KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
 HOLDS_VALUE = 'it has the value of a returning row in "{}"'  # as a sample's `conflict`
+# The fields of a `RepairReport` that are stored unencrypted, so none may contain row values.
+RECORDED_FIELDS = (
+    "tables", "conflicts", "blocked_seconds", "groups", "counters", "parts", "left_out", "referring",
+    "sequence_statements", "skipped_kept", "edited_columns", "unselected", "nearby", "change_times", "needed",
+    "doubted", "dependent",
+)  # fmt: skip
 STOP_WRITERS = (
     "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
     "take the keys of the rows that should come back."
@@ -254,49 +260,22 @@ class RepairReport:
 
     def as_dict(self) -> dict[str, Any]:
         """Return the counts as JSON, without warnings and samples."""
-        return {
-            "tables": [asdict(table) for table in self.tables],
-            "conflicts": [asdict(conflict) for conflict in self.conflicts],
-            "blocked_seconds": self.blocked_seconds,
-            "groups": [asdict(group) for group in self.groups],
-            "counters": self.counters,
-            "parts": [asdict(part) for part in self.parts],
-            "left_out": self.left_out,
-            "referring": self.referring,
-            "sequence_statements": self.sequence_statements,
-            "skipped_kept": self.skipped_kept,
-            "edited_columns": self.edited_columns,
-            "unselected": [asdict(one) for one in self.unselected],
-            "nearby": asdict(self.nearby),
-            "change_times": self.change_times,
-            "needed": self.needed,
-            "doubted": self.doubted,
-            "dependent": self.dependent,
-        }
+        values = asdict(replace(self, skipped=[]))  # Those rows are too many to copy.
+        return {name: values[name] for name in RECORDED_FIELDS}
 
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> RepairReport:
-        tables = [TableReport(**table) for table in values["tables"]]
-        conflicts = [Conflict(**conflict) for conflict in values["conflicts"]]
-        return cls(
-            tables,
-            conflicts,
-            blocked_seconds=values["blocked_seconds"],
-            groups=[Group(**group) for group in values.get("groups", [])],
-            counters=values.get("counters", []),
-            parts=[Group(**part) for part in values.get("parts", [])],
-            left_out=values.get("left_out", []),
-            referring=values.get("referring", []),
-            sequence_statements=values.get("sequence_statements", []),
-            skipped_kept=values.get("skipped_kept", 0),
-            edited_columns=values.get("edited_columns", {}),
-            unselected=[Unselected(**one) for one in values.get("unselected", [])],
-            nearby=Nearby.from_dict(values.get("nearby", {})),
-            change_times=values.get("change_times", {}),
-            needed=values.get("needed", []),
-            doubted=values.get("doubted", []),
-            dependent=values.get("dependent", []),
-        )
+        """Return the report that `as_dict` recorded. The records of earlier releases lack some fields."""
+        recorded = {name: values[name] for name in RECORDED_FIELDS if name in values}
+        parsed = {
+            "tables": [TableReport(**table) for table in values["tables"]],
+            "conflicts": [Conflict(**conflict) for conflict in values["conflicts"]],
+            "groups": [Group(**group) for group in values.get("groups", [])],
+            "parts": [Group(**part) for part in values.get("parts", [])],
+            "unselected": [Unselected(**one) for one in values.get("unselected", [])],
+            "nearby": Nearby.from_dict(values.get("nearby", {})),
+        }
+        return cls(**recorded | parsed)
 
 
 def _may_have(group: Group, conflict: Conflict) -> bool:
