@@ -20,7 +20,7 @@ from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.column_names import name_pattern
 from jobs.repair.engine.tables.key_columns import SequenceColumn, sequence_columns
 from jobs.repair.keys import truncations
-from jobs.repair.keys.key_history import KeyHistory, position_in, reissued_keys
+from jobs.repair.keys.key_history import KeyHistory, keys_in_doubt, position_in
 from jobs.repair.keys.old_keys import OldKeys
 from jobs.repair.keys.sequence_log import SequenceLog
 from jobs.repair.keys.verdict import Reason, judge
@@ -122,7 +122,7 @@ class KeyEvidence:
                     continue
                 live = catalog.describe(session, table)
                 verdict = judge(self.history.facts_with_changes(session, live, old))
-                reissued = reissued_keys(live, verdict)
+                reissued = keys_in_doubt(live, verdict)
                 if reissued and verdict.doubt and verdict.doubt.reason is Reason.AHEAD:
                     self._ahead.append(reissued)
                 elif reissued:

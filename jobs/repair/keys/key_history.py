@@ -10,7 +10,7 @@ from psycopg import errors
 
 from jobs.repair.engine.keys.key_sequences import is_advanced_by
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys
-from jobs.repair.engine.tables.catalog import Description
+from jobs.repair.engine.tables.catalog import Description, quoted
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
 from jobs.repair.keys.old_keys import OldKeys
@@ -108,49 +108,52 @@ class KeyHistory:
         later: Collection[SequencePosition] | None = None,
     ) -> Facts:
         """Return the facts that need none of the source's rows."""
-        log = self.log
-        has_gap = not (log.is_complete and key.is_logged)
         is_replaced = self.is_replaced(live.table, changes.source)
         now = sequences.last_issued(session, key.sequence) if later is None else position_in(later, key)
-        is_readable = now is not None
-        now = key.maximum if now is None else now
-        shows_numbers = _shows_its_number(session, key, now)
-
-        estimate = position_in(changes.estimated, key)
-        position = position_in(changes.sequences, key) if estimate is None else estimate
-        # The sequence was idle, and had not gone back when a preview read it. That matters only in a gap.
-        is_known = position is not None and (estimate is None or has_gap)
-        then = Range(now, now)
-        source_key = None
-        if position is not None and is_known:
-            then = Range(log.lowest_position(key, position), position)
-            source_key = then.lowest if shows_numbers else then.highest
-
-        set_backs = log.set_backs(session, key, is_restored=is_replaced)
-        restored_to = None
+        facts = self._positions(session, key, changes, now, is_replaced=is_replaced)
+        set_backs = self.log.set_backs(session, key, is_restored=is_replaced)
         if is_replaced:
-            restored_to = self._restored_position(session, live, key, set_backs, position)
-        else:
-            then = log.narrow(key, then, now, is_known=is_known and estimate is None)
-        if not is_readable:  # Nothing shows which numbers it has passed since.
-            then = Range(now, now)
+            position = position_in(changes.sequences, key)
+            facts = replace(
+                facts, restored_to=self._restored_position(session, live, key, set_backs, position)
+            )
         if later is not None and self.period_end:
             set_backs = {one for one in set_backs if not one.time or one.time <= self.period_end}
-        return Facts(
-            then=then,
-            now=now,
-            ever_passed=None if position is None else log.ever_passed(key, position),
-            increment=key.increment,
-            source_key=source_key,
+        types = {column.name: column.base_type for column in live.columns}
+        return replace(
+            facts,
             was_truncated=live.table.key in self.truncated,
-            restored_to=restored_to,
             set_backs=[one.position for one in set_backs],
             was_advised=any(is_advanced_by(statement, key.sequence) for statement in self.advised),
-            has_gap=has_gap,
             numbers_repeat=_numbers_repeat(session, live, key),
-            shows_numbers=shows_numbers,
-            is_integer=any(one.name == key.name and one.base_type in INTEGER_BITS for one in live.columns),
+            is_integer=types[key.name] in INTEGER_BITS,
         )
+
+    def _positions(
+        self, session: Session, key: SequenceColumn, changes: Changes, now: int | None, *, is_replaced: bool
+    ) -> Facts:
+        """Return the facts about a sequence's positions. `now` is None if it is unreadable."""
+        facts = Facts(
+            now=key.maximum if now is None else now,
+            ever_passed=None,
+            increment=key.increment,
+            has_gap=not (self.log.is_complete and key.is_logged),
+            shows_numbers=_shows_its_number(session, key, now or 1),
+        )
+        then = Range(facts.now, facts.now)
+        estimate = position_in(changes.estimated, key)
+        position = position_in(changes.sequences, key) if estimate is None else estimate
+        if position is not None:
+            facts = replace(facts, ever_passed=self.log.ever_passed(key, position))
+        # An estimate shows only that the sequence had not gone back by a preview, which matters in a gap.
+        if position is not None and (estimate is None or facts.has_gap):
+            then = Range(self.log.lowest_position(key, position), position)
+            facts = replace(facts, source_key=then.lowest if facts.shows_numbers else then.highest)
+        if now is None:  # Nothing shows which numbers it has passed since.
+            then = Range(facts.now, facts.now)
+        elif not is_replaced:
+            then = self.log.narrow(key, then, now, is_known=position is not None and estimate is None)
+        return replace(facts, then=then)
 
     def _restored_position(
         self,
@@ -170,7 +173,7 @@ class KeyHistory:
         return _number(session, f"SELECT max({key.number('l')}) FROM {live.source} l WHERE {is_loaded}")
 
 
-def reissued_keys(live: Description, verdict: Verdict) -> ReissuedKeys | None:
+def keys_in_doubt(live: Description, verdict: Verdict) -> ReissuedKeys | None:
     """Return a verdict's doubt in the form that `Changes` stores."""
     if verdict.doubt is None:
         return None
@@ -253,7 +256,7 @@ def _has_suspect_row(session: Session, live: Description, key: SequenceColumn, d
     if not key.is_plain or key.name != live.key[0]:  # No index would find them.
         return False
     # The statement reads the sequence after it has taken its snapshot, so no new row seems to be ahead.
-    position = f"(SELECT last_value FROM {'.'.join(map(quote_identifier, key.sequence))})"
+    position = f"(SELECT last_value FROM {quoted(key.sequence)})"
     ahead = f"SELECT {position} + step * {key.increment} FROM generate_series(1, {LOGGED_AHEAD}) step"
     suspects = f"ARRAY{sorted(deleted)}::bigint[] || ARRAY({ahead})"
     query = f"SELECT count(*) FROM {live.source} l WHERE {key.number('l')} = ANY ({suspects})"

@@ -23,7 +23,7 @@ from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import column_list
 from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.engine.tables.key_columns import SequenceColumn, numbered_key
-from jobs.repair.keys.key_history import KeyHistory, is_issued, position_in, reissued_keys
+from jobs.repair.keys.key_history import KeyHistory, is_issued, keys_in_doubt, position_in
 from jobs.repair.keys.verdict import NO_LIMIT, judge, lost_most_rows
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.row_filter import RowFilter
@@ -173,7 +173,7 @@ class _TableComparer:
             )
         verdict = judge(replace(facts, restores_columns=self.plan.restores_columns))
         has_reused_key = ""
-        if self.key and (reissued := reissued_keys(self.live, verdict)):
+        if self.key and (reissued := keys_in_doubt(self.live, verdict)):
             has_reused_key = self._record_reissued(self.key, reissued)
         if added is None:
             self._finish_changed_values(was_reset=verdict.is_reset)
