@@ -154,3 +154,10 @@ def test_new_preview_after_the_advised_statements_still_knows_of_the_restart(mak
     live.run(" ".join(repair(live, *TABLES, "--preview").repair["result"]["sequence_statements"]))
     repair(live, *TABLES, "--skip-conflicts")
     assert live.ask(OWNERS) == [("cy", 1), ("new", 0), ("newer", 0)]
+
+
+def test_order_without_a_foreign_key_does_not_pass_to_a_new_user_if_only_orders_are_selected(make_live):
+    live = make_live(SITE.replace("REFERENCES users", "") + "; DELETE FROM orders WHERE user_id > 1")
+    live.run("TRUNCATE users RESTART IDENTITY; DELETE FROM orders; INSERT INTO users (name) VALUES ('new')")
+    repair(live, "--table=orders", "--skip-conflicts")
+    assert live.ask(OWNERS) == [("new", 0)]

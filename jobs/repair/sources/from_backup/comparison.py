@@ -73,7 +73,7 @@ def compare(
         folder,
         tables,
         live_table.encoding(session),
-        plan.dump.sequences(),
+        plan.sequences(session),
         list(plan.warnings),
         source=plan.dump.identifiers,
     )

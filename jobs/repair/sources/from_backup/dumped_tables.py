@@ -88,9 +88,9 @@ class DumpedTables:
             return 0
         return sum(self._table_bytes.get(f"{schema}.{name}", 0) for schema, name in set(keys))
 
-    def sequences(self) -> list[SequencePosition]:
-        """Return the positions of the sequences that the tables and their parents own or use."""
-        used = self._used_relations(self.selected)
+    def sequences(self, others: Iterable[RelationKey] = ()) -> list[SequencePosition]:
+        """Return the positions of the sequences that the tables, `others` and their parents own or use."""
+        used = self._used_relations([*self.selected, *others])
         while more := self._used_relations(used.intersection(self.definitions)) - used:
             used |= more
         entries: list[Entry] = []

@@ -11,6 +11,7 @@ from jobs.repair.engine.tables import catalog, live_table
 from jobs.repair.engine.tables.catalog import Description
 from jobs.repair.engine.tables.column_names import find_in_table, names_in_table
 from jobs.repair.engine.tables.column_types import may_hold, shorter_length
+from jobs.repair.engine.tables.key_columns import named_parents
 from jobs.repair.selections.compared_table import AS_TABLE_ADVICE, ComparedTable
 from jobs.repair.selections.narrowing import Narrowing, plan_narrowing
 from jobs.repair.selections.selection import RepairSelection
@@ -19,6 +20,7 @@ from jobs.repair.sources.from_backup.dropped_columns import ColumnRecreation
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.repair.sources.from_backup.renames import OldColumns
 from jobs.restore.tables import queries
+from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.queries import ExistingObjects, Table
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
@@ -59,6 +61,11 @@ class RepairPlan:
                 live = table.live.table
                 sizes[live.oid] = self.dump.size(table.parts) or live_table.size(session, live)
         return sizes
+
+    def sequences(self, session: Session) -> list[SequencePosition]:
+        """Return the dump's positions, also for the parents that only a column's name refers to."""
+        parents = named_parents(session, [table.live.table.oid for table in self.tables])
+        return self.dump.sequences(table.key for table in queries.tables_by_oid(session, parents))
 
 
 def plan_repair(

@@ -52,7 +52,7 @@ def compare_period(
     # An invalid condition is reported before the slow part.
     where = RowFilter(session, repair.tables, repair.narrowings, "--where")
     where_new = RowFilter(session, repair.tables, repair.new_narrowings, "--where-new")
-    positions = repair.dump.sequences()
+    positions = repair.sequences(session)
     later_positions = (
         plan.later.sequences() if plan.later else sequences.current_positions(session, positions)
     )
