@@ -20,10 +20,11 @@ that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applie
     below an old key that it may ever have passed.
 4   A preview advised advancing the sequence, so it was behind then.        All
 5   The sequence is below the source's highest key and below its position   All
-    in the source, and no known set-back explains that.
+    in the source.
 6   The facts have a gap, it is unknown how far the sequence had come, and  All
     an old key is ahead of it.
-    (Rows 4 to 6 do not apply if the database was replaced.)
+    (Rows 4 to 6 do not apply if the database was replaced. Rows 5 and 6
+    do not if a known set-back is at or below the present position.)
 7   The sequence has since reached an old key that it had not issued,       Above its position in the source
     such as an imported one.
 8   The WAL leaves open whether it reached an old key before or after the   Above its position in the source
