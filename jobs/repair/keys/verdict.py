@@ -15,7 +15,6 @@ that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applie
 1   The table was truncated.                                                All
 2   The database was replaced by one whose sequence was below an old key,   Above that position
     or below the source's highest key, or that key is unknown.
-    (Rows 3 to 9 do not apply if the numbers are meant to repeat.)
 3   The sequence was set to a position below the source's highest key, or   Above that position
     below an old key that it may ever have passed.
 4   A preview advised advancing the sequence, so it was behind then.        All
@@ -23,8 +22,6 @@ that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applie
     in the source.
 6   The facts have a gap, it is unknown how far the sequence had come, and  All
     an old key is ahead of it.
-    (Rows 4 to 6 do not apply if the database was replaced. Rows 5 and 6
-    do not if a known set-back is at or below the present position.)
 7   The sequence has since reached an old key that it had not issued,       Above its position in the source
     such as an imported one.
 8   The WAL leaves open whether it reached an old key before or after the   Above its position in the source
@@ -32,6 +29,10 @@ that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applie
 9   An old key is ahead of the sequence, which may reach it during the job. Above its present position
 10  Anything else, such as a setval() that only closed a gap.               None
 ==  ======================================================================  ================================
+
+- If the numbers are meant to repeat, rows 3 to 9 do not apply.
+- If the database was replaced, rows 4 to 6 do not apply.
+- If a known set-back is at or below the present position, rows 5 and 6 do not apply.
 
 Except in row 1, a key is in doubt only once the sequence has reached it. If row 3 applies more than once, the
 sequence may have reached all that it ever passed. If the keys do not show their numbers, any doubt covers all
