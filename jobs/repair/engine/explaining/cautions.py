@@ -31,8 +31,8 @@ MIGRATION_TABLES = frozenset({
 })  # fmt: skip
 REISSUED = (
     "Some keys may have been issued again, because {}. The old rows with those keys are conflicts, and so "
-    "are their children. To keep them, download the skipped rows and insert them under new keys. Use "
-    "`--trust-keys` only if each key still belongs to the same row."
+    "are their children. To keep them, download the skipped rows, insert each parent under a new key, and "
+    "point its children to that key. Use `--trust-keys` only if each key still belongs to the same row."
 )
 DOUBTED = (
     "In {}, new rows may have taken old keys, because the table was emptied, lost most of its rows or had "
