@@ -55,13 +55,14 @@ def read_commits(
     keys: Sequence[str],
     control: JobControl,
     only_files: Container[int] | None = None,
+    xid: int = 0,
 ) -> Generator[RowChanges, None, None]:
     """Yield every commit from the start of a segment up to the end of a stored file of the same run.
 
-    With `only_files`, most commits that wrote to none of them are left out.
+    With `only_files`, most commits that wrote to none of them are left out, but not that of `xid`.
     Raise `ServiceError`, `PgToolsError`, `StoreError`, `CannotDecrypt` or `Stopped`.
     """
-    reader = CommitReader(only_files, timeline, server.major or 0)
+    reader = CommitReader(only_files, timeline, server.major or 0, xid)
     with closing(read_batches(server, timeline, start_lsn, end_lsn, keys, control)) as batches:
         for batch in batches:
             yield from user_changes(reader.read(batch))

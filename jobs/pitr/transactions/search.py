@@ -223,7 +223,7 @@ def _read_transaction(server: PitrServer, wanted: TransactionId, keys: Sequence[
         starts = scan_starts(server, run, lsn)
         for start in starts:
             with closing(
-                read_commits(server, run.timeline, start, last.end_lsn, keys, JobControl())
+                read_commits(server, run.timeline, start, last.end_lsn, keys, JobControl(), (), wanted.xid)
             ) as commits:
                 changes = next((each for each in commits if each.lsn >= lsn), None)
             if changes is None or (changes.lsn, changes.xids[0]) != (lsn, wanted.xid):

@@ -10,6 +10,7 @@ from jobs.models.pitr import PitrServer, WalFile
 from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.runtime.control import JobControl
 from pgbr.postgres.wal.lsn import segment_name, segment_start
+from pgbr.postgres.wal.records import PAGE_BYTES
 from pgbr.postgres.wal.walker import Batch, Walker, damaged
 
 DOWNLOAD_BYTES = 64 * 2**20  # on disk
@@ -44,12 +45,15 @@ def read_records(
                 # A timeline's first segment begins with a copy of its parent's records.
                 timeline = max(file.timeline for file in segments[start])
                 path = Path(downloads, segment_name(timeline, start, size))
-                yield from _read_segment(path, start, min(start + size, span.stop), walker)
+                first_page = max(start, span.start - span.start % PAGE_BYTES)
+                wanted = range(first_page, min(start + size, span.stop))
+                yield from _read_segment(path, start, wanted, walker)
 
 
-def _read_segment(path: Path, start_lsn: int, end_lsn: int, walker: Walker) -> Generator[Batch, None, None]:
+def _read_segment(path: Path, start_lsn: int, span: range, walker: Walker) -> Generator[Batch, None, None]:
     with path.open("rb") as segment:
-        for lsn in range(start_lsn, end_lsn, PIECE_BYTES):
-            batch = walker.read(lsn, segment.read(min(PIECE_BYTES, end_lsn - lsn)))
+        segment.seek(span.start - start_lsn)
+        for lsn in span[::PIECE_BYTES]:
+            batch = walker.read(lsn, segment.read(min(PIECE_BYTES, span.stop - lsn)))
             if batch.records:
                 yield batch

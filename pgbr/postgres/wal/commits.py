@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Set
 
 from pgbr.postgres.wal import control_records as control
 from pgbr.postgres.wal import heap
 from pgbr.postgres.wal.indexer import RangeIndex
-from pgbr.postgres.wal.records import oid_and_name, split_record, written_row
+from pgbr.postgres.wal.records import oid_and_name, split_record
 from pgbr.postgres.wal.row_counts import RowCounter
 from pgbr.postgres.wal.transactions import PG_CLASS, NewRelation, SchemaChange, relation_in
 from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
@@ -19,30 +19,35 @@ VERBS = {
     heap.HOT_UPDATE: "updated",
     heap.DELETE: "deleted",
 }
+KINDS = heap.WRITE_KINDS | control.ENDINGS | {control.RUNNING, control.LOCK}
 
 # The LSN and OID of a relation that a transaction locked, or created with this definition.
 Step = tuple[int, int, NewRelation | None]
 
 
 class CommitReader:
-    """Reports the commits that wrote to `files`, or all if that is None.
+    """Reports the commits that wrote to `files`, or all if that is None, and that of the transaction `xid`.
 
     It may report others too, and always those that changed definitions or were not read from their start.
     """
 
-    def __init__(self, files: Container[int] | None, timeline: int, major: int) -> None:
+    def __init__(self, files: Container[int] | None, timeline: int, major: int, xid: int = 0) -> None:
         self._files, self._timeline, self._major = files, timeline, major
+        self._xid = xid
         self._counter = RowCounter(min_rows=0)
         self._relations: dict[int, list[Step]] = {}
 
-    def read(self, batch: Batch) -> RangeIndex:
-        """Return the `transactions` and `events` of a batch with records. Raise `UnreadableWal`."""
+    def read(self, batch: Batch, ignoring: Set[int] = frozenset()) -> RangeIndex:
+        """Return the `transactions` and `events` of a batch with records. Raise `UnreadableWal`.
+
+        `ignoring` has transactions without savepoints that end in the batch, and need not be reported.
+        """
         last_lsn = batch.records[-1][0]
         index = RangeIndex(self._timeline, batch.records[0][0], last_lsn, last_lsn)
-        skipped = self._unconcerned(batch)
+        skipped = self._unconcerned(batch) | (ignoring - self._begun())
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
-                if xid in skipped:
+                if xid in skipped or kind not in KINDS:
                     continue
                 record, action = batch.data[start : start + length], kind & ~heap.NEW_PAGE
                 if action in VERBS:
@@ -62,14 +67,17 @@ class CommitReader:
         files, counter = self._files, self._counter
         if files is None:
             return set()
-        ended, concerned, endings = set(), set(), control.ENDINGS
+        ended, concerned, endings = set(), {self._xid}, control.ENDINGS
         for _, start, _, xid, kind, file in batch.records:
             if file in files:
                 concerned.add(xid)
             elif kind in endings and control.is_plain(batch.data, start, kind):
                 ended.add(xid)
-        ended -= concerned | self._relations.keys() | set(map(int, counter.open))
+        ended -= concerned | self._begun()
         return set(filter(counter.is_exact, ended))
+
+    def _begun(self) -> set[int]:
+        return self._relations.keys() | set(map(int, self._counter.open))
 
     def _count(self, lsn: int, xid: int, action: int, file: int, record: bytes) -> None:
         database_oid, filenode = split_file_key(file)
@@ -82,11 +90,9 @@ class CommitReader:
             _, flags = heap.DELETED.unpack_from(self._main_data(record))
             if flags & heap.IS_SUPER_DELETE:
                 verb, rows = "inserted", -1
-        elif action == heap.INSERT and filenode == PG_CLASS:
-            (number,) = heap.SHORT.unpack_from(self._main_data(record))
-            if row := written_row(record, number, self._major, in_place=False):
-                oid, _ = oid_and_name(row)
-                self._relations.setdefault(xid, []).append((lsn, oid, relation_in(row, self._major)))
+        elif filenode == PG_CLASS and (row := heap.inserted_row(action, record, self._major)):
+            oid, _ = oid_and_name(row)
+            self._relations.setdefault(xid, []).append((lsn, oid, relation_in(row, self._major)))
         self._counter.add(str(xid), verb, f"{database_oid}/{filenode}", rows)
 
     def _main_data(self, record: bytes) -> bytes:

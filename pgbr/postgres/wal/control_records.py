@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from pgbr.postgres.wal.records import split_record
+from pgbr.postgres.wal.records import SHORT_DATA, split_record
 from pgbr.postgres.wal.replication import EPOCH
 from pgbr.postgres.wal.walker import file_key
 
@@ -28,7 +28,6 @@ DATABASE, SAVEPOINTS, FILES, STATISTICS, INVALIDATIONS, PREPARED = 0x01, 0x02, 0
 RELATION_CACHE = -2  # a kind of invalidation
 NUMBER, TIME = struct.Struct("=I"), struct.Struct("=q")
 MICROSECOND = timedelta(microseconds=1)
-SHORT_DATA = 255  # The record's data follows at once.
 ONLY_DATABASE = NUMBER.pack(DATABASE)  # With wal_level=logical, every commit has this detail.
 
 
@@ -36,13 +35,15 @@ ONLY_DATABASE = NUMBER.pack(DATABASE)  # With wal_level=logical, every commit ha
 class Ending:
     """A commit or a rollback. `xids` has the transaction's ID, and then those of the savepoints that it kept.
 
-    `invalidated` has the OIDs of the relations whose definition changed.
+    `invalidated` has the OIDs of the relations whose definition changed. Most endings do not name their
+    database, and then `database_oid` is 0.
     """
 
     xids: list[int]
     time: datetime
     removed_files: list[int]
     invalidated: set[int]
+    database_oid: int = 0
 
 
 class Checkpoint(NamedTuple):
@@ -84,6 +85,7 @@ def read_ending(record: bytes, xid: int, kind: int, major: int) -> Ending:
             for cache, oid in struct.iter_unpack("=b7xI4x", lists[INVALIDATIONS])
             if cache == RELATION_CACHE
         },
+        NUMBER.unpack_from(main, 12)[0] if details & DATABASE else 0,
     )
 
 

@@ -12,20 +12,31 @@ from typing import NamedTuple, Self
 
 from pgbr.postgres.wal.control_records import CHECKPOINTS, read_checkpoint
 from pgbr.postgres.wal.heap_pages import Page, PageStore
-from pgbr.postgres.wal.records import HAS_IMAGE, PAGE_BYTES, split_record
-from pgbr.postgres.wal.rows import HEADER_SIZE_AT, OMITTED_BYTES, data_of
+from pgbr.postgres.wal.lsn import format_lsn
+from pgbr.postgres.wal.records import HAS_IMAGE, PAGE_BYTES, Block, split_record, written_row
+from pgbr.postgres.wal.rows import HEADER_SIZE_AT, OMITTED_BYTES
+from pgbr.postgres.wal.waldump import UnreadableWal
 from pgbr.postgres.wal.walker import Batch, parsing
 
 # The kinds of `pgbr.postgres.wal.walker.Header`.
 INSERT, DELETE, UPDATE, HOT_UPDATE, CONFIRM, MULTI_INSERT = 0x0A00, 0x0A10, 0x0A20, 0x0A40, 0x0A50, 0x0950
 NEW_PAGE = 0x80  # It may be added to a kind.
 WRITES = frozenset({INSERT, DELETE, UPDATE, HOT_UPDATE, CONFIRM, MULTI_INSERT})
+UPDATES = frozenset({UPDATE, HOT_UPDATE})
+WRITE_KINDS = WRITES | {action | NEW_PAGE for action in (INSERT, UPDATE, HOT_UPDATE, MULTI_INSERT)}
+# These change no row that a transaction could see. They are TRUNCATE, LOCK and INPLACE of the manager Heap,
+# and REWRITE, three kinds of pruning, VISIBLE, LOCK_UPDATED and NEW_CID of Heap2.
+OTHER_KINDS = frozenset({0x0A30, 0x0A60, 0x0A70, 0x0900, 0x0910, 0x0920, 0x0930, 0x0940, 0x0960, 0x0970})
+UNKNOWN_KINDS = frozenset(range(0x0900, 0x0B00, 0x10)) - WRITE_KINDS - OTHER_KINDS
 BLOCK_FLAGS_AT = 25
 FORK, WILL_INIT = 0x0F, 0x40  # in a block's flags
-# INSERT ... ON CONFLICT inserts speculatively, and then confirms or "super-deletes" the row.
+# Most locks and prunings have neither flag in their first block, which is not always the table's page.
+MAY_HAVE_IMAGE = HAS_IMAGE | FORK
+# INSERT ... ON CONFLICT inserts speculatively, and then confirms or "super-deletes" the row. Only the
+# confirmation counts, because the position of a super-deleted row can be reused at once.
 IS_SPECULATIVE, IS_SUPER_DELETE, IS_MOVE = 0x04, 0x08, 0x10
 KEEPS_PREFIX, KEEPS_SUFFIX = 0x20, 0x40
-SHORT = struct.Struct("=H")
+SHORT, TWO_SHORTS = struct.Struct("=H"), struct.Struct("=HH")
 UPDATED = struct.Struct("=4xHxB4xH")  # the old row's number, flags, the new row's number
 DELETED = struct.Struct("=4xHxB")  # the row's number, flags
 INSERTED_COUNT = struct.Struct("=2xH")
@@ -34,6 +45,56 @@ ROW_HEADER_BYTES = 5
 # The old row, the new row, and whether a deleted row moves to another partition. A row is b"" if there is
 # none, and None if the WAL does not have it.
 Change = tuple[bytes | None, bytes | None, bool]
+# The same with the rows' ctids, such as "(2,7)". A ctid is "" if there is no row.
+Positions = tuple[str, str, bool]
+
+
+def positions_in(lsn: int, kind: int, record: bytes, major: int) -> list[Positions]:
+    """Return where a record of `WRITE_KINDS` changed rows, or raise `UnreadableWal` for another kind.
+
+    This needs no earlier records. Call it inside `parsing`.
+    """
+    if kind not in WRITE_KINDS:
+        raise _unknown_record(lsn, kind)
+    action = kind & ~NEW_PAGE
+    blocks, main = split_record(record, major)
+    page = blocks[0][0]
+    if action in UPDATES:
+        old_number, _, new_number = UPDATED.unpack_from(main)
+        old_page = page
+        for other, flags, _, _, _ in blocks[1:]:
+            if not flags & FORK:
+                old_page = other
+        return [(f"({old_page},{old_number})", f"({page},{new_number})", False)]
+    if action == DELETE:
+        number, flags = DELETED.unpack_from(main)
+        return [] if flags & IS_SUPER_DELETE else [(f"({page},{number})", "", bool(flags & IS_MOVE))]
+    if action == MULTI_INSERT:
+        return [("", f"({page},{number})", False) for number in _inserted_numbers(kind, main)]
+    if action == INSERT and main[2] & IS_SPECULATIVE:
+        return []
+    (number,) = SHORT.unpack_from(main)
+    return [("", f"({page},{number})", False)]
+
+
+def inserted_row(kind: int, record: bytes, major: int) -> bytes | None:
+    """Return the column data of a record's row if it is a plain INSERT, and otherwise None."""
+    if kind & ~NEW_PAGE != INSERT:
+        return None
+    (number,) = SHORT.unpack_from(split_record(record, major)[1])
+    return written_row(record, number, major, in_place=False)
+
+
+def _inserted_numbers(kind: int, main: bytes) -> Iterable[int]:
+    (count,) = INSERTED_COUNT.unpack_from(main)
+    return range(1, count + 1) if kind & NEW_PAGE else struct.unpack_from(f"=4x{count}H", main)
+
+
+def _unknown_record(lsn: int, kind: int) -> UnreadableWal:
+    return UnreadableWal(
+        f"The WAL has a heap record of the unknown kind 0x{kind:04X} at {format_lsn(lsn)}, which may have "
+        "changed rows. Update pgbr, or recover the database to a time before the mistake."
+    )
 
 
 class HeapReader:
@@ -53,38 +114,46 @@ class HeapReader:
 
     def read(self, lsn: int, kind: int, file: int, record: bytes) -> list[Change]:
         """Return the rows that a record changed. Call this inside `parsing`."""
-        action, store = kind & ~NEW_PAGE, self._store
-        if action not in WRITES and not _may_have_image(record):
+        if kind not in WRITE_KINDS:
+            if kind in UNKNOWN_KINDS:
+                raise _unknown_record(lsn, kind)
+            if len(record) > BLOCK_FLAGS_AT and record[BLOCK_FLAGS_AT] & MAY_HAVE_IMAGE:
+                self._last_page(lsn, file, split_record(record, self._major)[0])
             return []
+        action, store = kind & ~NEW_PAGE, self._store
         blocks, main = split_record(record, self._major)
-        pages = []
+        number, flags, image, compression, written = blocks[0]
+        page = store.pages.get(file << 32 | number)
+        if page is None or image or flags & WILL_INIT:
+            page = store.begin(file << 32 | number, lsn, image, compression)
+        if image:  # It shows the page after the change.
+            written = b""
+        other_page = self._last_page(lsn, file, blocks[1:]) if len(blocks) > 1 else None
+        if action in UPDATES:
+            return [self._update(other_page or page, page, written, main)]
+        if action == DELETE:
+            number, flags = DELETED.unpack_from(main)
+            return [] if flags & IS_SUPER_DELETE else [(store.get(page, number), b"", bool(flags & IS_MOVE))]
+        if action == MULTI_INSERT:
+            return self._insert_several(page, written, _inserted_numbers(kind, main))
+        (number,) = SHORT.unpack_from(main)
+        if written:
+            store.put(page, number, written)
+        if action == INSERT and main[2] & IS_SPECULATIVE:
+            return []
+        return [(b"", store.get(page, number), False)]
+
+    def _last_page(self, lsn: int, file: int, blocks: list[Block]) -> Page | None:
+        """Take the images of some blocks, and return the last of their pages that belongs to the table."""
+        page = None
         for number, flags, image, compression, _ in blocks:
             if flags & FORK:  # such as the visibility map
                 continue
             key = file << 32 | number
-            page = store.pages.get(key)
+            page = self._store.pages.get(key)
             if page is None or image or flags & WILL_INIT:
-                page = store.begin(key, lsn, image, compression)
-            pages.append(page)
-        if action not in WRITES:
-            return []
-        _, _, image, _, data = blocks[0]
-        written = b"" if image else data  # An image shows the page after the change.
-        if action in (UPDATE, HOT_UPDATE):
-            return [self._update(pages[-1], pages[0], written, main)]
-        if action == DELETE:
-            number, flags = DELETED.unpack_from(main)
-            return (
-                [] if flags & IS_SUPER_DELETE else [(store.get(pages[0], number), b"", bool(flags & IS_MOVE))]
-            )
-        if action == MULTI_INSERT:
-            return self._insert_several(pages[0], written, main, is_new_page=bool(kind & NEW_PAGE))
-        (number,) = SHORT.unpack_from(main)
-        if written:
-            store.put(pages[0], number, written)
-        if action == INSERT and main[2] & IS_SPECULATIVE:
-            return []
-        return [(b"", store.get(pages[0], number), False)]
+                page = self._store.begin(key, lsn, image, compression)
+        return page
 
     def _update(self, old_page: Page, new_page: Page, written: bytes, main: bytes) -> Change:
         old_number, flags, new_number = UPDATED.unpack_from(main)
@@ -97,9 +166,7 @@ class HeapReader:
         self._store.put(new_page, new_number, new)
         return old, new, False
 
-    def _insert_several(self, page: Page, written: bytes, main: bytes, *, is_new_page: bool) -> list[Change]:
-        (count,) = INSERTED_COUNT.unpack_from(main)
-        numbers = range(1, count + 1) if is_new_page else struct.unpack_from(f"=4x{count}H", main)
+    def _insert_several(self, page: Page, written: bytes, numbers: Iterable[int]) -> list[Change]:
         changes: list[Change] = []
         position = 0
         for number in numbers:
@@ -113,20 +180,18 @@ class HeapReader:
         return changes
 
 
-def _may_have_image(record: bytes) -> bool:
-    """Return False for most locks and prunings, which change no row. The table's page is not always first."""
-    return len(record) > BLOCK_FLAGS_AT and bool(record[BLOCK_FLAGS_AT] & (HAS_IMAGE | FORK))
-
-
 def _complete(written: bytes, flags: int, old: bytes) -> bytes:
     """Return the row of an update that left out the first and last bytes that it shares with the old one."""
-    prefix = suffix = 0
-    if flags & KEEPS_PREFIX:
-        (prefix,), written = SHORT.unpack_from(written), written[2:]
-    if flags & KEEPS_SUFFIX:
-        (suffix,), written = SHORT.unpack_from(written), written[2:]
-    data_at = written[HEADER_SIZE_AT] - OMITTED_BYTES
-    row = written[:data_at] + data_of(old)[:prefix] + written[data_at:] + old[len(old) - suffix :]
+    if not flags & KEEPS_SUFFIX:
+        (prefix,), suffix, header_at = SHORT.unpack_from(written), 0, SHORT.size
+    elif not flags & KEEPS_PREFIX:
+        prefix, (suffix,), header_at = 0, SHORT.unpack_from(written), SHORT.size
+    else:
+        (prefix, suffix), header_at = TWO_SHORTS.unpack_from(written), TWO_SHORTS.size
+    data_at = header_at + written[header_at + HEADER_SIZE_AT] - OMITTED_BYTES
+    old_data_at = old[HEADER_SIZE_AT] - OMITTED_BYTES
+    first_bytes, last_bytes = old[old_data_at : old_data_at + prefix], old[len(old) - suffix :]
+    row = b"".join((written[header_at:data_at], first_bytes, written[data_at:], last_bytes))
     if len(row) > PAGE_BYTES:
         raise ValueError("a row is larger than its page")
     return row

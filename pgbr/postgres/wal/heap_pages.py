@@ -74,7 +74,9 @@ class PageStore:
         if page.rows is None:
             page.rows = {}
         page.rows[number] = row
-        self._hold(ROW_OVERHEAD + len(row or b""))
+        self._held_bytes += ROW_OVERHEAD + len(row or b"")
+        if self._held_bytes > MAX_HELD_BYTES:  # This repeats `_hold`, because it runs for every row.
+            self._spill()
 
     def checkpoint(self, redo: int) -> None:
         """Forget the pages whose next change will log an image."""

@@ -32,6 +32,9 @@ BLOCK_HEADER = struct.Struct("=xBH")  # flags, length of the data
 IMAGE_HEADER = struct.Struct("=HxxB")  # length, flags
 NUMBER = struct.Struct("=I")
 RELATION_BYTES = 12
+# The headers of a record with one block: its ID, flags, length of data and page, and the main data's header.
+ONE_BLOCK = struct.Struct("=24xBBH12xIBB")
+SHORT_DATA = 255
 ITEMS_AT, ITEM_IS_NORMAL = 24, 1  # in a page
 
 # The page's number, the flags, the image, its compression, and the data. The image and the data may be empty.
@@ -107,6 +110,11 @@ def written_row(record: bytes, offset: int, major: int, *, in_place: bool) -> by
 
 def split_record(record: bytes, major: int) -> tuple[list[Block], bytes]:
     """Return a record's blocks and its main data. Raise `struct.error` or `ValueError` if it is malformed."""
+    if len(record) >= ONE_BLOCK.size:  # Most records have one block and no image, and need no loop.
+        block_id, flags, data_bytes, number, tag, main_bytes = ONE_BLOCK.unpack_from(record)
+        main_at = ONE_BLOCK.size + data_bytes
+        if not (block_id or flags & HAS_IMAGE) and tag == SHORT_DATA and main_at + main_bytes == len(record):
+            return [(number, flags, b"", 0, record[ONE_BLOCK.size : main_at])], record[main_at:]
     position, payload_at, headers = RECORD_HEADER_BYTES, len(record), []
     while position < payload_at:
         if (tag := record[position]) in TRAILING_HEADERS:

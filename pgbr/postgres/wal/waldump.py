@@ -69,12 +69,9 @@ class Scan:
         self._segments = segments
         self._end_lsn = end_lsn
 
-    def records(
-        self, wanted: re.Pattern[str] = WANTED_RECORD, on_lines: Callable[[str], None] = lambda _: None
-    ) -> Generator[Record, None, None]:
-        """Yield the records that `wanted` selects, or raise `ToolFailed`.
+    def records(self, on_lines: Callable[[str], None] = lambda _: None) -> Generator[Record, None, None]:
+        """Yield the records that `WANTED_RECORD` selects, or raise `ToolFailed`.
 
-        The pattern has the groups of `ANY_RECORD`, and must also select the records in `WITH_USER_TEXT`.
         `on_lines` receives all lines of records, in large pieces, each after its records have been yielded.
         """
         if self.next_lsn >= self._end_lsn:
@@ -84,15 +81,13 @@ class Scan:
         argv += [f"--start={format_lsn(self.next_lsn)}", f"--end={format_lsn(self._end_lsn)}"]
         environment = {"PATH": os.defpath, **self._tools.environment(), "LC_ALL": "C", "TZ": "UTC0"}
         with spawn(argv, environment, cwd=self._segments.folder) as process:
-            yield from self._parse(process.stdout, wanted, on_lines)
+            yield from self._parse(process.stdout, on_lines)
             if process.wait() and END_OF_WAL in process.log:
                 self.damage = process.log.strip().splitlines()[-1]
             elif NO_RECORD not in process.log:
                 process.check()
 
-    def _parse(
-        self, output: IO[bytes], wanted: re.Pattern[str], on_lines: Callable[[str], None]
-    ) -> Iterator[Record]:
+    def _parse(self, output: IO[bytes], on_lines: Callable[[str], None]) -> Iterator[Record]:
         user_lines = 0  # They continue a user's text, and may look like records.
         for lines in _whole_lines(output):
             start = 0
@@ -101,7 +96,7 @@ class Scan:
                 if user_lines:
                     start, user_lines = _line_end(lines, start), user_lines - 1
                     continue
-                for found in wanted.finditer(lines, start):
+                for found in WANTED_RECORD.finditer(lines, start):
                     yield (record := _record(found))
                     has_text = record.description.startswith(WITH_USER_TEXT)
                     if has_text and (user_lines := self._user_lines(record)):

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 import pytest
 
 from jobs.pitr.recovery import replay
-from jobs.repair.sources.from_transaction import changes, positions, steps
+from jobs.repair.sources.from_transaction import changes, positions
 from jobs.repair.sources.from_transaction.with_replay import replaying
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.servers import postmaster, server_tools
+from pgbr.postgres.wal import heap
 from tests import add_ons, servers
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.recovering import shared_source
@@ -130,8 +131,8 @@ def test_a_row_that_the_wal_has_and_the_server_lacks_fails_the_job(shop, monkeyp
         JobFailed, match=r"has 1 old row .* in public\.orders, but the recovered server has 0"
     ):
         shop.find(transaction)
-    monkeypatch.setitem(steps.DETAILS, "DELETE", f" another format {steps.BLOCK}")
-    with pytest.raises(JobFailed, match="DELETE in an unknown format"):
+    monkeypatch.setattr(heap, "WRITE_KINDS", heap.WRITE_KINDS - {heap.DELETE})
+    with pytest.raises(JobFailed, match="heap record of the unknown kind 0x0A10"):
         shop.find(transaction)
 
 

@@ -150,7 +150,8 @@ class Changes:
     values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
     For each of the `sequences` whose position is unknown, `estimated` has its live position at the
     time when the rows were read. `issued` has the highest number that a sequence had passed, if that is
-    known. Each job finds it again, so it is not loaded.
+    known. Each job finds it again, so it is not loaded. `commit_times` are those of reverted transactions, in
+    ISO format. Previews up to 1.4.0 lack them.
     """
 
     folder: Path
@@ -170,6 +171,7 @@ class Changes:
     nearby: Nearby = field(default_factory=Nearby)
     lacks_key_evidence: bool = False  # Up to 1.3.0, previews had no `source`, nor the parents' sequences.
     issued: list[SequencePosition] = field(default_factory=list)
+    commit_times: list[str] = field(default_factory=list)
 
     @property
     def is_set(self) -> bool:
@@ -202,6 +204,7 @@ class Changes:
             estimated=_positions(values.get("estimated", [])),
             nearby=Nearby.from_dict(values.get("nearby", {})),
             lacks_key_evidence=values.get("lacks_key_evidence", "source" not in values),
+            commit_times=values.get("commit_times", []),
         )
 
 

@@ -74,8 +74,8 @@ def transaction_changes(
         with refusals.as_refusal(None if selected.is_several else selected.commits[0]):
             found = _find_rows(selected, target, replay_reason, on_replay, progress, control)
             changes = found.to_changes(selected.warnings)
-        if selected.is_several:
-            _add_unselected(changes, selected, found, control)
+        changes.commit_times.extend(commit.time.isoformat() for commit in selected.commits)
+        _add_unselected(changes, selected, found, control)
         changes.save()
     return changes
 
@@ -105,10 +105,12 @@ def _find_rows(
 
 
 def _add_unselected(changes: Changes, selected: Selected, found: FoundRows, control: JobControl) -> None:
-    target = selected.routes["new"].target
+    between, target = selected.unselected, selected.routes["new"].target
+    if between is None:
+        return
     try:
         # The jobs' shared connection is not used, because it would be held during the download.
-        changes.others.extend(count_unselected(target, selected.commits, found.tree_files, control))
+        changes.others.extend(count_unselected(between, target, selected.commits, found.tree_files, control))
     except (ServiceError, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
         control.check()
         # The count also reads WAL that the revert does not need.

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from pathlib import Path
 from shutil import copyfile
+from typing import IO
 
 from jobs.catalog.storages import require_reachable
 from jobs.errors import ServiceError
@@ -20,13 +20,14 @@ from jobs.pitr.windows import plan_commit
 from jobs.repair.engine.model.changes import Side
 from jobs.repair.sources.from_transaction import refusals
 from jobs.repair.sources.from_transaction.steps import Steps, first_commits
+from jobs.repair.sources.from_transaction.unselected import UnselectedRows
 from jobs.repair.sources.from_transaction.wal import Commit, TransactionWal
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
-from jobs.runtime.programs import recovery_programs
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.servers.os_user import server_account
+from pgbr.postgres.wal import control_records as records
+from pgbr.postgres.wal.walker import Batch, parsing
 
 # This includes the system columns, whose rows keep the ID of the transaction that created the table.
 COLUMN_DEFINERS = """
@@ -39,7 +40,8 @@ class Selected:
     """The `commits` to revert, in order, and the `files` that they wrote to, with the first commit's LSN.
 
     `routes` lead to the first and to the last of them. The job's directory `folder` has the output of `Steps`
-    in "steps", and the rows of the table of that name (see `followed_rows`) in "commits".
+    in "steps", and the rows of the table of that name (see `followed_rows`) in "commits". Only a set has
+    the `unselected` rows between its commits.
     """
 
     commits: list[Commit]
@@ -47,6 +49,7 @@ class Selected:
     steps: Steps
     routes: dict[Side, Route]
     folder: Path
+    unselected: UnselectedRows | None = None
 
     @property
     def is_several(self) -> bool:
@@ -92,24 +95,25 @@ def read_selected(
     ids: Sequence[TransactionId], routes: dict[Side, Route], folder: Path, control: JobControl
 ) -> Selected:
     """Read the WAL from the start of the transactions to their last commit. Raise `JobFailed`."""
-    major = routes["old"].target.server.major or 0
-    tools = recovery_programs(major, server_account()).tools
-    with closing(TransactionWal(routes["old"], tools, folder / "transaction", control)) as wal:
-        first = wal.read_commit(ids[0])
-        if len(ids) == 1:
-            steps = _read_one(wal, first, major, folder)
-            return Selected([first], dict.fromkeys(steps.files, first.stop.lsn), steps, routes, folder)
+    wal = TransactionWal(routes["old"], folder, control)
+    first = wal.read_commit(ids[0])
+    if len(ids) == 1:
+        steps = _read_one(wal, first)
+        return Selected([first], dict.fromkeys(steps.files, first.stop.lsn), steps, routes, folder)
     with (
-        closing(TransactionWal(routes["new"], tools, folder / "transaction", control)) as wal,
         refusals.as_refusal(None),
+        (folder / "steps").open("w", encoding="ascii") as steps_file,
+        (folder / "commits").open("w", encoding="ascii") as commits_file,
     ):
-        commits, steps = _read_several(wal, ids, major, folder)
-        commit_lsns: dict[int, int] = {}
-        for commit in commits:
-            commit_lsns |= dict.fromkeys(commit.xids, commit.stop.lsn)
-        files = first_commits(folder / "steps", commit_lsns)
-        refusals.require_plain(commits, steps, files)
-    return Selected(commits, files, steps, routes, folder)
+        reader = _SetReader(TransactionWal(routes["new"], folder, control), ids, steps_file, commits_file)
+        commits = reader.read()
+    commit_lsns: dict[int, int] = {}
+    for commit in commits:
+        commit_lsns |= dict.fromkeys(commit.xids, commit.stop.lsn)
+    files = first_commits(folder / "steps", commit_lsns)
+    with refusals.as_refusal(None):
+        refusals.require_plain(commits, reader.steps, files)
+    return Selected(commits, files, reader.steps, routes, folder, reader.unselected)
 
 
 def _plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -> Route:
@@ -121,45 +125,64 @@ def _plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -
     return route_for(RecoveryTarget(server, keys=keys), found)
 
 
-def _read_one(wal: TransactionWal, commit: Commit, major: int, folder: Path) -> Steps:
-    (folder / "commits").write_text(_commit_lines(commit, is_selected=True), encoding="ascii")
-    with (folder / "steps").open("w", encoding="ascii") as output, refusals.as_refusal(commit):
-        steps = Steps(output, commit.xids, wal.segments, major)
-        wal.read(commit, steps.add)
+def _read_one(wal: TransactionWal, commit: Commit) -> Steps:
+    with (wal.folder / "commits").open("w", encoding="ascii") as output:
+        _write_commit(output, commit.xids, commit.stop.lsn, is_selected=True)
+    with (wal.folder / "steps").open("w", encoding="ascii") as output, refusals.as_refusal(commit):
+        steps = Steps(output, commit.xids, wal.major)
+        wal.read([commit.transaction], steps.read)
         refusals.require_rows(commit, steps)
     return steps
 
 
-def _read_several(
-    wal: TransactionWal, ids: Sequence[TransactionId], major: int, folder: Path
-) -> tuple[list[Commit], Steps]:
-    """Write the steps of all transactions, and the list of those that committed in between."""
-    last = wal.read_commit(ids[-1])
-    wanted = {(one.commit_lsn, one.xid): one for one in ids}
-    selected: list[Commit] = []
-    with (
-        (folder / "steps").open("w", encoding="ascii") as output,
-        (folder / "commits").open("w", encoding="ascii") as commits,
-    ):
+class _SetReader:
+    """Writes the steps of all transactions, and the list of those that committed among the selected ones."""
 
-        def add(commit: Commit) -> None:
-            if commit.stop.lsn < ids[0].commit_lsn:
-                return
-            is_selected = wanted.pop((commit.stop.lsn, commit.transaction.xid), None) is not None
-            commits.write(_commit_lines(commit, is_selected=is_selected))
-            if is_selected:
-                selected.append(commit)
+    def __init__(
+        self, wal: TransactionWal, ids: Sequence[TransactionId], steps_file: IO[str], commits_file: IO[str]
+    ) -> None:
+        self.unselected = UnselectedRows()
+        self.steps = Steps(steps_file, None, wal.major, self.unselected)
+        self._wal = wal
+        self._ids = ids
+        self._commits_file = commits_file
+        self._missing = {(one.commit_lsn, one.xid): one for one in ids[:-1]}
+        self._found: list[Commit] = []
 
-        steps = Steps(output, None, wal.segments, major)
-        add(last)
-        wal.read(last, steps.add, ids, add)
-    if wanted:
-        raise JobFailed(
-            f"The WAL that leads to {last.transaction} has no commit of the transaction "
-            f"{next(iter(wanted.values()))}. `{command('pitr transactions')}` lists the IDs."
-        )
-    return sorted(selected, key=lambda commit: commit.stop.lsn), steps
+    def read(self) -> list[Commit]:
+        """Return the selected commits in order, or raise `JobFailed` if the WAL lacks one."""
+        last = self._wal.read_commit(self._ids[-1])
+        self._wal.read(self._ids, self._read_batch)
+        if self._missing:
+            raise JobFailed(
+                f"The WAL that leads to {last.transaction} has no commit of the transaction "
+                f"{next(iter(self._missing.values()))}. `{command('pitr transactions')}` lists the IDs."
+            )
+        _write_commit(self._commits_file, last.xids, last.stop.lsn, is_selected=True)
+        return [*self._found, last]
+
+    def _read_batch(self, batch: Batch) -> None:
+        self.steps.read(batch)
+        first_lsn, major = self._ids[0].commit_lsn, self._wal.major
+        with parsing(batch):
+            for lsn, start, length, xid, kind, _ in batch.records:
+                if kind not in records.ENDINGS:
+                    continue
+                ending = records.read_ending(batch.data[start : start + length], xid, kind, major)
+                if kind in records.COMMITS and lsn >= first_lsn:
+                    self._add_commit(lsn, length, ending)
+                else:
+                    self.unselected.end(ending.xids, None)
+
+    def _add_commit(self, lsn: int, length: int, ending: records.Ending) -> None:
+        selected = self._missing.pop((lsn, ending.xids[0]), None)
+        _write_commit(self._commits_file, ending.xids, lsn, is_selected=selected is not None)
+        if selected:
+            self._found.append(self._wal.as_commit(selected, ending, length))
+        is_counted = selected is None and self.steps.own.isdisjoint(ending.xids)
+        self.unselected.end(ending.xids, ending.time if is_counted else None)
 
 
-def _commit_lines(commit: Commit, *, is_selected: bool) -> str:
-    return "".join(f"{xid}\t{is_selected}\t{commit.stop.lsn}\n" for xid in commit.xids)
+def _write_commit(output: IO[str], xids: Iterable[int], lsn: int, *, is_selected: bool) -> None:
+    for xid in xids:
+        output.write(f"{xid}\t{is_selected}\t{lsn}\n")

@@ -1,8 +1,14 @@
-"""Counting what other transactions did to a set's tables at that time, in case the user has missed some."""
+"""Counting what other transactions did to a set's tables at that time, in case the user has missed some.
+
+The rows between the first and the last commit are counted while the steps are read. Only a margin before and
+after them takes more WAL.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import pairwise
 
@@ -18,48 +24,112 @@ from pgbr.postgres.wal.walker import file_key
 MIN_MARGIN, MAX_MARGIN = timedelta(seconds=5), timedelta(minutes=5)
 MICROSECOND = timedelta(microseconds=1)
 
+FileAndKind = tuple[int, str]
+
+
+@dataclass(slots=True)
+class _Total:
+    """A number of rows, and the times of the first and the last commit that changed any."""
+
+    rows: int
+    first: datetime
+    last: datetime
+
+
+class UnselectedRows:
+    """Sums the rows of transactions by file and kind of change, because a set's tables are not known yet."""
+
+    def __init__(self) -> None:
+        self._open: dict[int, dict[FileAndKind, int]] = defaultdict(dict)
+        self._totals: dict[FileAndKind, _Total] = {}
+
+    def add_row(self, xid: int, key: FileAndKind) -> None:
+        counts = self._open[xid]
+        counts[key] = counts.get(key, 0) + 1
+
+    def end(self, xids: Iterable[int], time: datetime | None) -> None:
+        """End a transaction. Without the `time` of a commit, its rows do not count."""
+        for xid in xids:
+            counts = self._open.pop(xid, None)
+            if counts and time:
+                for key, rows in counts.items():
+                    self._count(key, rows, time)
+
+    def add_commit(self, commit: RowChanges) -> None:
+        for filenode, counts in commit.files.items():
+            for kind, rows in counts.items():
+                self._count((file_key(commit.database_oid, filenode), kind), rows, commit.time)
+
+    def by_table(self, roots: Mapping[int, int]) -> list[OtherChanges]:
+        """`roots` has the table's OID for each file of interest."""
+        found: dict[tuple[int, str], OtherChanges] = {}
+        for (file, kind), total in self._totals.items():
+            if file in roots:
+                since, until = _sortable(total.first - MICROSECOND), _sortable(total.last)
+                root = roots[file]
+                changes = found.setdefault((root, kind), OtherChanges(root, kind, 0, since, until))
+                changes.rows += total.rows
+                changes.since, changes.until = min(changes.since, since), max(changes.until, until)
+        return list(found.values())
+
+    def _count(self, key: FileAndKind, rows: int, time: datetime) -> None:
+        total = self._totals.get(key)
+        if total is None:
+            total = self._totals[key] = _Total(0, time, time)
+        total.rows += rows
+        if time > total.last:
+            total.last = time
+        elif time < total.first:
+            total.first = time
+
 
 def count_unselected(
-    target: RecoveryTarget, selected: Sequence[Commit], roots: Mapping[int, int], control: JobControl
+    between: UnselectedRows,
+    target: RecoveryTarget,
+    selected: Sequence[Commit],
+    roots: Mapping[int, int],
+    control: JobControl,
 ) -> list[OtherChanges]:
-    """Count by table and kind. `roots` has the table's OID for each file. Raises as `read_commits` does."""
-    own = {(commit.stop.lsn, commit.transaction.xid) for commit in selected}
-    found: dict[tuple[int, str], OtherChanges] = {}
-    for commit in _commits_around(target, selected, roots, control):
-        if (commit.lsn, commit.xids[0]) in own or commit.creates_undo_table:
-            continue
-        since, until = _sortable(commit.time - MICROSECOND), _sortable(commit.time)
-        for filenode, counts in commit.files.items():
-            root = roots.get(file_key(commit.database_oid, filenode))
-            if root is None:
-                continue
-            for kind, rows in counts.items():
-                total = found.setdefault((root, kind), OtherChanges(root, kind, 0, since, until))
-                total.rows += rows
-                total.since, total.until = min(total.since, since), max(total.until, until)
-    return [total for total in found.values() if total.rows > 0]
+    """Add the margins to the rows `between` the commits, and count by table. Raises like `read_commits`."""
+    for commit in _commits_in_margins(target, selected, roots, control):
+        if not commit.creates_undo_table:
+            between.add_commit(commit)
+    return between.by_table(roots)
 
 
-def _commits_around(
+def _commits_in_margins(
     target: RecoveryTarget, selected: Sequence[Commit], roots: Mapping[int, int], control: JobControl
 ) -> Iterator[RowChanges]:
     # A script's first or last transaction lies outside the selected ones, by about one of its pauses.
     times = sorted(commit.time for commit in selected)
     longest_pause = max(later - earlier for earlier, later in pairwise(times))
     margin = min(max(2 * longest_pause, MIN_MARGIN), MAX_MARGIN)
+    first, last = selected[0], selected[-1]
+    for commit in _commits_of(target, first.time - margin, first.time + MIN_MARGIN, roots, control):
+        if commit.lsn < first.stop.lsn:
+            yield commit
+    # Concurrent commits are not in the order of their times, so each period reaches into the set's.
+    for commit in _commits_of(target, last.time - MIN_MARGIN, last.time + margin, roots, control):
+        if commit.lsn > last.stop.lsn:
+            yield commit
+
+
+def _commits_of(
+    target: RecoveryTarget, since: datetime, until: datetime, roots: Mapping[int, int], control: JobControl
+) -> Iterator[RowChanges]:
     server = target.server
     for chain in chains_of(server):
         run, window = chain.run, chain.window
         if window is None:
             continue
-        since, until = max(times[0] - margin, window.start), times[-1] + margin
-        span = span_of(server, run, since, until)
+        own_since = max(since, window.start)
+        span = span_of(server, run, own_since, until)
         if span is None:
             continue
         first, end = span
         start = scan_starts(server, run, first)[0]
         for commit in read_commits(server, run.timeline, start, end, target.keys, control, roots):
-            if since < commit.time <= until:
+            if own_since < commit.time <= until:
                 yield commit
 
 

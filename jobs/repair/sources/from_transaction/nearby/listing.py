@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
+from typing import NamedTuple
 
 from django.db import DatabaseError
 
@@ -40,9 +41,8 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import PgToolsError
-from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal.commits import CommitReader
-from pgbr.postgres.wal.heap import changes_in
+from pgbr.postgres.wal.heap import LoggedChange, changes_in
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.rows import data_of
@@ -56,6 +56,13 @@ MAX_ROWS_EACH = 20_000  # of one transaction
 MAX_RELATED = 5000
 MAX_SINGLE_LINES = 5  # More related transactions share a line if they did the same.
 MAX_OTHERS = 20
+
+
+class _Part(NamedTuple):
+    """The nearby commits in a part of the WAL, which ends at `end_lsn`."""
+
+    commits: list[RowChanges]
+    end_lsn: int
 
 
 class NearbyReader:
@@ -75,9 +82,12 @@ class NearbyReader:
         self._own = {one.commit_lsn for one in source.ids}
         self._database_oid = source.database_oid
         self._is_complete = True
+        self._commit_count = 0
 
     def add_to(self, changes: Changes) -> Changes:
         """Return the saved changes with the list. The revert does not need that, so a failure only warns."""
+        if changes.commit_times:  # An earlier release stored none, and then the first and last must do.
+            self._times = sorted([*self._times, *map(datetime.fromisoformat, changes.commit_times)])
         try:
             changes = replace(
                 changes, nearby=self._read(self._sieve([table.oid for table in changes.tables]))
@@ -108,20 +118,32 @@ class NearbyReader:
             run = chain.run
             span = span_of(self._server, run, self._times[0] - MARGIN, until)
             if span and chain.window and run.timeline == last.timeline and last.commit_lsn in range(*span):
-                if self._times[-1] - self._times[0] > 2 * MARGIN:
-                    self._read_times(run, *span)
-                commits = [one for one in self._commits(sieve, run, *span) if one.time > chain.window.start]
-                return self._lines(run, commits, self._relations(run, commits, span[1]), sieve.left_out)
+                return self._read_run(sieve, run, chain.window.start)
         return Nearby(complete=False)
 
-    def _read_times(self, run: Run, start: int, end: int) -> None:
-        """Add the times of the selected commits between the first and the last."""
-        with self._batches(run, scan_starts(self._server, run, start)[0], end) as batches:
-            for batch in batches:
-                for lsn, at, length, xid, kind, _ in batch.records:
-                    if lsn in self._own:
-                        ending = records.read_ending(batch.data[at : at + length], xid, kind, self._major)
-                        insort(self._times, ending.time)
+    def _read_run(self, sieve: Sieve, run: Run, window_start: datetime) -> Nearby:
+        parts = []
+        everything = []
+        for span in self._spans(run):
+            commits = [one for one in self._commits(sieve, run, span) if one.time > window_start]
+            if commits:
+                parts.append(_Part(commits, span.stop))
+                everything += commits
+        return self._lines(run, everything, self._relations(run, parts, everything), sieve.left_out)
+
+    def _spans(self, run: Run) -> list[range]:
+        """Return the WAL with the commits near the selected ones. The hours between those need no reading."""
+        periods: list[list[datetime]] = []
+        for time in self._times:
+            if periods and time - MARGIN <= periods[-1][1]:
+                periods[-1][1] = time + MARGIN
+            else:
+                periods.append([time - MARGIN, time + MARGIN])
+        spans = []
+        for since, until in periods:
+            if found := span_of(self._server, run, since, until):
+                spans.append(range(scan_starts(self._server, run, found[0])[0], found[1]))
+        return _merged(spans)
 
     def _distance(self, time: datetime) -> timedelta:
         """Return the time to the nearest selected commit."""
@@ -131,22 +153,23 @@ class NearbyReader:
     def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
         return closing(read_batches(self._server, run.timeline, start, end, self._keys, self._control))
 
-    def _commits(self, sieve: Sieve, run: Run, start: int, end: int) -> list[RowChanges]:
+    def _commits(self, sieve: Sieve, run: Run, span: range) -> list[RowChanges]:
         """Return the commits within the margin, including the selected ones."""
         reader = CommitReader(None, run.timeline, self._major)
-        found = []
-        with self._batches(run, scan_starts(self._server, run, start)[0], end) as batches:
+        found: list[RowChanges] = []
+        with self._batches(run, span.start, span.stop) as batches:
             for batch in batches:
+                if self._commit_count > MAX_COMMITS:
+                    self._is_complete = False
+                    break
                 kept = sieve.apply(batch)
                 for commit in user_changes(reader.read(kept)) if kept.records else ():
                     if commit.database_oid == self._database_oid and self._distance(commit.time) <= MARGIN:
                         found.append(commit)
-                if len(found) > MAX_COMMITS:
-                    self._is_complete = False
-                    break
+                        self._commit_count += 1
         return found
 
-    def _relations(self, run: Run, commits: list[RowChanges], end: int) -> dict[int, Relation]:
+    def _relations(self, run: Run, parts: list[_Part], commits: list[RowChanges]) -> dict[int, Relation]:
         own_files: set[int] = set()
         other_files: set[int] = set()
         for commit in commits:
@@ -160,37 +183,49 @@ class NearbyReader:
             readers = key_readers(session, read_links(session), own_files, other_files)
         if not readers:
             return {}
-        return find_relations(list(self._writes(run, commits, end, readers)), self._own)
+        changes = self._changes(run, parts, {file_key(self._database_oid, file) for file in readers})
+        with closing(changes):
+            return find_relations(list(self._writes(commits, changes, readers)), self._own)
+
+    def _changes(self, run: Run, parts: list[_Part], files: set[int]) -> Generator[LoggedChange, None, None]:
+        """Yield the changes of some files, from early enough before each part to have its old rows."""
+        route = plan_routes(self._server, self._ids, self._keys, self._control)["new"]
+        size = route.segment_bytes
+        spans = []
+        for part in parts:
+            first = part.commits[0]
+            lsn = min(first.lsn, self._ids[-1].commit_lsn)  # The route ends there.
+            redo = find_start(route, lsn, self._folder, self._control, first.xids[0])
+            if redo > lsn:  # No earlier checkpoint is stored, so this is the start of a later base backup.
+                redo = 0
+            spans.append(range(segment_start(max(redo, run.start_lsn + size - 1), size), part.end_lsn))
+        for span in _merged(spans):
+            with self._batches(run, span.start, span.stop) as batches:
+                yield from changes_in(batches, files, self._folder, self._major)
 
     def _writes(
-        self, run: Run, commits: list[RowChanges], end: int, readers: dict[int, KeyReader]
+        self, commits: list[RowChanges], changes: Iterable[LoggedChange], readers: dict[int, KeyReader]
     ) -> Iterator[Write]:
         """Yield the updates and deletes, and the inserts of the selected transactions."""
-        route = plan_routes(self._server, self._ids[:1], self._keys, self._control)["old"]
-        folder = self._folder
-        first_lsn = max(commits[0].lsn, route.plan.base.end_lsn)
-        redo = find_start(route, first_lsn, folder, self._control, commits[0].xids[0])
-        start = segment_start(max(redo, run.start_lsn + route.segment_bytes - 1), route.segment_bytes)
         by_file = {file_key(self._database_oid, filenode): reader for filenode, reader in readers.items()}
         by_xid = {}
         for commit in commits:
             by_xid.update(dict.fromkeys(commit.xids, commit.lsn))
         counts = Counter[int]()
         total = 0
-        with self._batches(run, start, end) as batches:
-            for change in changes_in(batches, by_file, folder, self._major):
-                lsn = by_xid.get(change.xid, 0)
-                row = change.old or (change.new if lsn in self._own else None)
-                if not (lsn and row):
-                    continue
-                if lsn not in self._own and change.new and data_of(row) == data_of(change.new):
-                    continue  # The application saved the row as it was.
-                if counts[lsn] >= MAX_ROWS_EACH or total >= MAX_ROWS:
-                    self._is_complete = False
-                elif write := by_file[change.file].read(lsn, row, is_delete=change.new == b""):
-                    counts[lsn] += 1
-                    total += 1
-                    yield write
+        for change in changes:
+            lsn = by_xid.get(change.xid, 0)
+            row = change.old or (change.new if lsn in self._own else None)
+            if not (lsn and row):
+                continue
+            if lsn not in self._own and change.new and data_of(row) == data_of(change.new):
+                continue  # The application saved the row as it was.
+            if counts[lsn] >= MAX_ROWS_EACH or total >= MAX_ROWS:
+                self._is_complete = False
+            elif write := by_file[change.file].read(lsn, row, is_delete=change.new == b""):
+                counts[lsn] += 1
+                total += 1
+                yield write
 
     def _lines(
         self, run: Run, commits: list[RowChanges], relations: dict[int, Relation], unlisted: int
@@ -215,6 +250,17 @@ class NearbyReader:
                 others.append(_line([transaction], None))
         is_complete = self._is_complete and len(related) < MAX_RELATED
         return Nearby(_related_lines(related), others, unlisted, is_complete)
+
+
+def _merged(spans: list[range]) -> list[range]:
+    """Return spans in order, with one for each group that overlaps."""
+    merged: list[range] = []
+    for span in sorted(spans, key=lambda one: one.start):
+        if merged and span.start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(merged[-1].stop, span.stop))
+        else:
+            merged.append(span)
+    return merged
 
 
 def _related_lines(related: list[tuple[Relation, Transaction]]) -> list[NearbyLine]:
