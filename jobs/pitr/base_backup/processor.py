@@ -170,7 +170,7 @@ class BaseBackupRun:
         ) | {
             "command": stream.command, "full_because": self._full_because, "has_wal": has_wal,
             "from_standby": source.was_standby, "tablespaces": _tablespaces(stream, archive, source),
-            "index": archive.index,
+            "index": archive.index, "open_transactions": source.open_transactions,
         }  # fmt: skip
         for name, metadata in control.retry_on_outage(partial(server_metadata, request.server)).items():
             if self._is_missing(name):  # After a disk was replaced, an import would skip this backup.

@@ -48,6 +48,10 @@ FROM pg_control_system(), pg_roles WHERE rolname = session_user
 """
 TABLESPACES = f"SELECT oid::bigint, {name_bytes('spcname')} FROM pg_tablespace"  # noqa: S608
 SLOTS = f"SELECT {name_bytes('slot_name')} FROM pg_replication_slots WHERE NOT temporary ORDER BY slot_name"  # noqa: S608
+OPEN_TRANSACTIONS = """
+SELECT backend_xid::text, datid::bigint FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND datid <> 0
+UNION SELECT transaction::text, oid::bigint FROM pg_prepared_xacts JOIN pg_database ON datname = database
+"""
 # A new slot starts at the last checkpoint. A primary's backup starts at a new one, but a standby's does not.
 IS_CHECKPOINT_FAR = """
 SELECT CASE WHEN NOT pg_is_in_recovery() AND setting::bigint >= 0
@@ -89,6 +93,7 @@ class SourceSession:
         self.settings: dict[str, str] = dict(server.source_settings)
         self.slots: list[str] = []  # the replication slots of others
         self.tablespace_names: dict[int, str] = {}
+        self.open_transactions: dict[str, int] = {}  # the OID of each one's database, by its ID
         self.was_standby = False
         self.failure = ""
 
@@ -106,6 +111,7 @@ class SourceSession:
                     f'superuser, run: ALTER ROLE "{role}" REPLICATION;'
                 )
             self.tablespace_names = {oid: decode_name(name) for oid, name in conn.execute(TABLESPACES)}
+            self.open_transactions = dict(conn.execute(OPEN_TRANSACTIONS))
             self.settings = read_source_settings(conn)
             slots = (decode_name(name) for (name,) in conn.execute(SLOTS))
             self.slots = [name for name in slots if not slot.is_permanent_name(name)]

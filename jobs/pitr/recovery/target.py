@@ -81,6 +81,11 @@ class Route:
         return bool(self.base.manifest.get("has_wal", True))
 
     @property
+    def open_transactions(self) -> dict[int, int]:
+        """The OID of the database of each transaction that had written before the base backup, if known."""
+        return {int(xid): oid for xid, oid in self.base.manifest.get("open_transactions", {}).items()}
+
+    @property
     def first_lsn(self) -> int:
         """A position in the first segment that must be downloaded."""
         return self.plan.base.end_lsn - 1 if self.has_wal else self.plan.base.start_lsn
