@@ -40,6 +40,9 @@ class HistoryOptions(RequestBody):
         description="A text that changed or deleted rows contain, in any letter case. It is not a pattern.",
         json_schema_extra=WRITE_ONLY,
     )
+    match_underscores: bool = Field(
+        default=False, description="A space in `search` also matches an underscore."
+    )
     where: list[str] = Field(
         default=[],
         description="Conditions on the row before or after a change, written as in a repair.",
@@ -85,6 +88,8 @@ class HistoryEntry(BaseModel):
     by_pgbr: bool = Field(description="It was a repair or a table restore, which has Undo instead.")
     reverted_by: str | None = Field(description="The ID of the job that has reverted it, wholly or in part.")
     partly_reverted: bool
+    summary: str = Field(description="All that it did, if a search matched only some of its rows.")
+    tables: list[str] = Field(description="The tables that it changed, if it has a summary.")
 
 
 class HistoryGap(BaseModel):

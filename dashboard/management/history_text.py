@@ -13,7 +13,14 @@ from dashboard.management.text import format_time, printable
 from jobs.models import Database
 from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.pitr.servers import default_targets, name_on_server
-from jobs.row_history.display import Excerpt, changed_values, describe_counts, excerpt
+from jobs.row_history.display import (
+    Excerpt,
+    changed_values,
+    describe_counts,
+    describe_repeats,
+    excerpt,
+    fold_repeats,
+)
 from jobs.row_history.result import Entry
 from jobs.row_history.stored import StoredHistory
 from pgbr.invocation import command
@@ -23,10 +30,21 @@ from pgbr.util.text import pluralize
 NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 
 
-def format_history(result: StoredHistory) -> Iterator[str]:
+def format_provisional(result: StoredHistory) -> Iterator[str]:
+    history = result.history
+    period = f"from {format_time(history.since)} to {format_time(history.until)}"
+    yield f"Provisional result: only the changes {period} have been read so far."
+    yield from _format_entries(result, unfolded=False)
+    if result.revertible:
+        yield f"To preview a revert of one of these now, run `{_preview_command(result, 'ID')}`."
+    found = pluralize(len(history.entries), "transaction")
+    yield f"Found {found} so far. The job continues, and its final result lists the whole period."
+    yield ""
+
+
+def format_history(result: StoredHistory, *, unfolded: bool) -> Iterator[str]:
     """Yield the changes first, so that the lines about what is missing stay on the screen."""
-    for entry in result.history.entries:
-        yield from _format_entry(entry, names_tables=not result.query.table)
+    yield from _format_entries(result, unfolded=unfolded)
     yield from format_coverage(result)
     ids = result.revertible
     if len(ids) == 1:
@@ -66,7 +84,7 @@ def format_coverage(result: StoredHistory) -> Iterator[str]:
         if gap.point:
             when += f", recovery point {gap.point}"
         yield f"  {when}: {printable(str(gap))}"
-    for note in history.notes:
+    for note in result.notes:
         yield f"note: {printable(note)}"
 
 
@@ -82,6 +100,17 @@ def format_recovery(database: Database, point_id: str, user: User) -> Iterator[s
         words += ["--table", table]
     yield escape_controls(f"To take back {proposal.title}, run `{command('recover')} {shlex.join(words)}`.")
     yield printable(" ".join([f"What is lost: {proposal.loss}", *proposal.warnings]))
+
+
+def _format_entries(result: StoredHistory, *, unfolded: bool) -> Iterator[str]:
+    entries = result.history.entries
+    is_folded = result.query.search and not unfolded
+    for line in fold_repeats(entries) if is_folded else [[entry] for entry in entries]:
+        yield from _format_entry(line[0], names_tables=not result.query.table)
+        if len(line) > 1:
+            repeats = f"{describe_repeats(line)} since {format_time(line[-1].time)}"
+            yield escape_controls(f"  {repeats}. This is the newest, and `--verbosity 2` lists them all.")
+        yield ""
 
 
 def _format_entry(entry: Entry, *, names_tables: bool) -> Iterator[str]:
@@ -102,7 +131,8 @@ def _format_entry(entry: Entry, *, names_tables: bool) -> Iterator[str]:
             yield escape_controls(f"    {name}: {' -> '.join(map(_literal, values))}")
     if unlisted := sum(entry.counts.values()) - len(entry.changes):
         yield f"  {pluralize(unlisted, 'row')} not shown"
-    yield ""
+    if entry.summary:
+        yield escape_controls(f"  The whole transaction {entry.summary}.")
 
 
 def _literal(value: Excerpt) -> str:

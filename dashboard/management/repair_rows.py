@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
 from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db.utils import InterfaceError, OperationalError
 
 from dashboard.management.base import JobCommand
-from dashboard.management.history_text import format_history, format_recovery
+from dashboard.management.history_text import format_history, format_provisional, format_recovery
 from dashboard.management.text import format_table, printable
 from jobs.errors import ServiceError
 from jobs.history.listing import JobView
@@ -18,7 +22,7 @@ from jobs.repair.checks.permissions import RowValues, find_repair, view_rows
 from jobs.repair.engine.model.reasons import for_display
 from jobs.repair.engine.model.report import CommonValue, Group, Sample
 from jobs.repair.orders.order import recorded_report
-from jobs.row_history.stored import StoredHistory, find_history, view_history
+from jobs.row_history.stored import StoredHistory, find_history, view_history, view_provisional
 from pgbr.logs import escape_controls
 
 
@@ -28,9 +32,37 @@ class RowsCommand(JobCommand):
     _values: RowValues | None = None
     _history: StoredHistory | None = None
     _recovery: Sequence[str] = ()
+    _is_unfolded = False
+    _awaits_provisional = False
 
     def shows_rows(self, options: Mapping[str, Any]) -> bool:
         return bool(options["wait"])
+
+    def wait_for(
+        self, job_id: UUID, user: User, options: Mapping[str, Any], check: Callable[[], object] = str
+    ) -> JobView:
+        self._awaits_provisional = not (options["json"] or options.get("ids"))
+
+        def check_and_show() -> None:
+            check()
+            if self._awaits_provisional:
+                with suppress(OperationalError, InterfaceError):  # The wait continues through an outage.
+                    self._print_provisional(job_id, user)
+
+        return super().wait_for(job_id, user, options, check_and_show)
+
+    def _print_provisional(self, job_id: UUID, user: User) -> None:
+        try:
+            result = view_provisional(find_history(user, job_id), by=user)
+        except ServiceError:  # It is another kind of job, or the user may not see its rows.
+            self._awaits_provisional = False
+            return
+        if result:
+            self._awaits_provisional = False
+            if self.stderr.isatty():
+                self.stderr.write("")  # The line has a progress bar.
+            self.print_lines(format_provisional(result))
+            self.stdout.flush()
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         if view.repair and view.ended and self.shows_rows(options):
@@ -40,6 +72,7 @@ class RowsCommand(JobCommand):
         if view.subject.kind.mode == ROW_HISTORY and view.status == Status.COMPLETED:
             user = self.acting_user(options)
             self._history = view_history(find_history(user, view.id), by=user)
+            self._is_unfolded = options["verbosity"] > 1
             points = [gap.point for gap in self._history.history.gaps if gap.point]
             if points and not options["json"]:
                 self._recovery = list(format_recovery(self._history.database, points[0], user))
@@ -52,7 +85,7 @@ class RowsCommand(JobCommand):
 
     def format_result(self, view: JobView) -> str:
         if self._history:
-            return "\n".join([*format_history(self._history), *self._recovery])
+            return "\n".join([*format_history(self._history, unfolded=self._is_unfolded), *self._recovery])
         lines = [super().format_result(view)]
         report, values = recorded_report(view.repair), self._values
         if values:

@@ -24,7 +24,7 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
 }
 FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
 FIELDS |= {flag: name for name, flag in FLAGS.items()}
-FIELDS |= {"search": "search"}
+FIELDS |= {"search": "search", "match-underscores": "match_underscores"}
 FIELDS |= {choice.flag: name for name, choice in CHOICES.items()}
 FIELDS |= {PREFIXED[f.option]: f"dump_options.{f.name}" for f in DUMP_FIELDS if f.option in PREFIXED}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from django.contrib.auth.models import User
@@ -40,6 +41,8 @@ def read_query(
     until: datetime | None = None,
     limit: int = DEFAULT_LIMIT,
     search: str = "",
+    inserted_apart: bool = False,
+    match_underscores: bool = False,
 ) -> HistoryQuery:
     """Validate a query without contacting a server. Raises `InvalidValue` with the argument's name."""
     search = search.strip()
@@ -72,6 +75,11 @@ def read_query(
         if error.field == "tables":
             error.field = "table"
         raise
-    return HistoryQuery(
+    query = HistoryQuery(
         table, given.where, given.where_new, given.columns, given.only, since, until, limit, search
+    )
+    return replace(
+        query,
+        inserted_apart=inserted_apart and query.omits_inserts,
+        match_underscores=match_underscores and " " in search,
     )

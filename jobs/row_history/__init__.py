@@ -4,8 +4,11 @@
 2. `scan` reads a stretch from the checkpoint before it. Page images and records give each change's old and
    new row as bytes. `following` tracks which files belong to the table, and `layouts` their columns.
 3. `matches` holds a transaction's changes until it commits, and keeps those that pass the conditions
-   and `text_search`. A search for a text can follow all tables in the same pass.
+   and `text_search`. A search for a text can follow all tables in the same pass, and `row_filter` rules out
+   most of their rows first.
 4. `printing` turns them into text, on the temporary server of `jobs.repair.decoding`.
+
+A long period's newest WAL is read first, in a pass of its own, for a provisional result.
 
 Whatever cannot be read becomes a gap with a reason, so that an incomplete history never looks complete. The
 result has row values, so `stored` encrypts it and lets it expire.

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from os.path import commonprefix
 
 from jobs.row_history.result import Entry, RowChange
-from pgbr.util.text import join_names, pluralize
+from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_CHARS, CONTEXT_CHARS = 120, 20
+MIN_REPEATS = 3  # Two may be a mistake and an attempt to correct it.
 
 
 @dataclass(frozen=True)
@@ -49,6 +52,43 @@ def changed_values(change: RowChange) -> list[tuple[str, list[Excerpt]]]:
             values.append(excerpt(side[name], difference) if name in side else Excerpt(None, is_unread=True))
         found.append((name, values))
     return found
+
+
+def fold_repeats(entries: Iterable[Entry]) -> list[list[Entry]]:
+    """Return the lines of a search. Transactions that repeat one change share the line of the newest."""
+    entries = list(entries)
+    shapes = [_shape_of(entry) for entry in entries]
+    counts = Counter(shapes)
+    lines: dict[object, list[Entry]] = {}
+    for entry, shape in zip(entries, shapes, strict=True):
+        is_repeat = shape is not None and counts[shape] >= MIN_REPEATS
+        lines.setdefault(shape if is_repeat else entry.transaction, []).append(entry)
+    return list(lines.values())
+
+
+def _shape_of(entry: Entry) -> Hashable | None:
+    """Return the rows and columns that a transaction updated, and its tables. None keeps it apart."""
+    is_listed = len(entry.changes) == sum(entry.counts.values())
+    if entry.by_pgbr or entry.reverted_by or not is_listed:
+        return None
+    updates = set()
+    for change in entry.changes:
+        if change.kind != "updated":
+            return None
+        columns = frozenset([*(change.new or ()), *change.unread])
+        updates.add((change.table, tuple(change.key.items()), columns))
+    return frozenset(updates), frozenset(entry.tables)
+
+
+def describe_repeats(line: list[Entry]) -> str:
+    """Return a phrase such as "80 transactions updated write_date and write_uid of the same row"."""
+    columns: set[str] = set()
+    rows = set()
+    for change in line[0].changes:
+        columns.update(change.new or (), change.unread)
+        rows.add((change.table, *change.key.items()))
+    what = f"updated {format_names(columns)} of" if columns else "saved, without a change,"
+    return f"{pluralize(len(line), 'transaction')} {what} the same {'row' if len(rows) == 1 else 'rows'}"
 
 
 def describe_counts(entry: Entry) -> str:

@@ -89,6 +89,8 @@ class Follower:
         self.is_private = is_private
         self.is_partition = live.relations[live.oid].is_partition
         self.name = ".".join(live.name)
+        self.database_oid = live.catalog.database_oid
+        self.is_search = bool(query.search)
         self.files = files
         self.empty: set[int] = set()  # the relations that were created in the scan, and have had no row
         self._query = query
@@ -98,6 +100,7 @@ class Follower:
         self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
         self.copies: set[int] = set()
         self.unproven: set[int] = set()
+        self.doubtful_files: set[int] = set()  # those for which `is_attached` depends on the transaction
         self.own_xids: set[int] = set()
         self._owners: dict[int, int] = {}
         self._toast_oids: set[int] = set()
@@ -210,6 +213,10 @@ class Follower:
             self.files[key] = self
             self._owners[key] = oid
             self.layouts[key] = layout_of(oid, file, self._live, self._base, self._uncommitted, self._decoder)
+            if self.is_attached(key, xid=0):
+                self.doubtful_files.discard(key)
+            else:
+                self.doubtful_files.add(key)
 
     def _add_toast(self, oid: int, file: int) -> None:
         if oid:

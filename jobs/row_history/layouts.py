@@ -35,7 +35,7 @@ class Field(NamedTuple):
     missing: Value
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Layout:
     """`fields` has an entry for each of the live table's columns, by its live name.
 
@@ -55,10 +55,6 @@ class Layout:
             if place != ABSENT and self.shapes[place][0] < 0:
                 found.append((name, codec))
         return found
-
-    @cached_property
-    def has_missing_values(self) -> bool:
-        return any(field.missing for field in self.fields.values())
 
 
 @dataclass(slots=True)

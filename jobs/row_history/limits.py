@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime
 from itertools import chain
 
 from django.db.models import QuerySet
@@ -37,6 +38,9 @@ NOT_SEARCHED = (
     "The search does not find values that are not stored as text, such as numbers, dates and UUIDs. Nor does "
     "it see a long value, of about 2 kB or more, that an update left as it was."
 )
+SOME_INSERTED = (
+    "Not all inserted rows with this text may be listed. To list them, search with `--only inserted`."
+)
 
 
 class DroppedTable(InvalidValue):
@@ -49,7 +53,13 @@ class DroppedTable(InvalidValue):
         self.point = point
 
 
-def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -> Iterator[Gap]:
+def drops_since(server: PitrServer, catalog: Catalog, since: datetime) -> list[RecoveryPoint]:
+    """Return the recovery points of a database's dropped tables, oldest first."""
+    return list(_drops(server, catalog).filter(time__gte=since).order_by("time"))
+
+
+def table_gaps(drops: list[RecoveryPoint], stretch: Stretch, live: Table, base: Table) -> Iterator[Gap]:
+    """`drops` are those from the start of the stretch on."""
     since, until = stretch.since, stretch.until
     if not all(relation.is_logged for relation in live.relations.values()):
         yield Gap(since, until, "The WAL does not contain the rows of the unlogged or foreign partitions.")
@@ -57,15 +67,13 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
         yield Gap(since, until, "Rows that are stored with another access method than heap are not listed.")
     if live.has_compressed_chunks or base.has_compressed_chunks:
         yield Gap(since, until, "Changes to the rows that TimescaleDB has compressed are not listed.")
-    drops = _drops(server, live.catalog).filter(time__gte=since)
-    schema, name = live.name
     replaced = "Another table had this name, and its changes are not listed."
-    if drop := drops.filter(schema_name=schema, table_name=name).order_by("time").last():
-        yield Gap(since, min(drop.time, until), replaced, point=drop.public_id)
+    if namesakes := [drop for drop in drops if (drop.schema_name, drop.table_name) == live.name]:
+        yield Gap(since, min(namesakes[-1].time, until), replaced, point=namesakes[-1].public_id)
     elif base.catalog.tables.get(live.name, live.oid) != live.oid:
         yield Gap(since, until, replaced)
     is_parent = live.relations[live.oid].is_parent or len(base.relations) > 1
-    dropped_later = set(drops.filter(time__gt=until).values_list("relation_oid", flat=True))
+    dropped_later = {drop.relation_oid for drop in drops if drop.time > until}
     if is_parent and dropped_later.difference(base.catalog.tables.values()):
         yield Gap(
             since, until, "A table that was dropped after this period may have been a partition or a child."

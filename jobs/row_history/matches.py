@@ -13,11 +13,14 @@ from jobs.repair.decoding.decoder import Codec
 from jobs.row_history.layouts import Row, Unread, Value
 from jobs.row_history.matching import RowTest, both, either
 from jobs.row_history.query import HistoryQuery
+from jobs.row_history.row_filter import RowFilter
 from jobs.row_history.text_search import StoredValue, TextTest
+from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.rows import Pointer, join_chunks, plain_size, pointer_in, same_content, split_chunk
 from pgbr.util.text import format_limit
 
 MAX_TRANSACTIONS = 10_000  # as many as one repair reverts
+MAX_INSERTED_APART = 200  # rows, and also transactions
 MAX_VALUE_BYTES = 2**20
 MAX_BYTES = 32 * 2**20  # of the listed rows, and again of those of open transactions
 CHANGE_BYTES, DATUM_BYTES = 400, 40  # Python's overhead
@@ -94,6 +97,7 @@ class Commit:
     id: tuple[int, int, int]  # the fields of a `TransactionId`, which is slow to create
     time: datetime
     by_pgbr: bool
+    rows: RowChanges | None = None  # of all tables, which only a search counts
 
 
 @dataclass(slots=True)
@@ -164,29 +168,103 @@ class Replacements:
         return changes
 
 
-class Collector:
-    """Tests changes in batches, because each test asks the temporary server. Call `flush` at the end.
+class Listing:
+    """The transactions with matches. It keeps the rows of at most `limit` changes.
 
     `found` has the newest transactions, oldest first. Older ones were left out up to `cut_at`. `faults` has
     the time of the first and the last commit with each fault.
     """
 
-    def __init__(
-        self, query: HistoryQuery, key: list[str], where: RowTest, where_new: RowTest, text: TextTest | None
-    ) -> None:
-        self.text = text
+    def __init__(self, limit: int) -> None:
         self.found: deque[tuple[Commit, Matches]] = deque(maxlen=MAX_TRANSACTIONS)
         self.cut_at: datetime | None = None
         self.faults: dict[str, tuple[datetime, datetime]] = {}
-        self._query, self._where, self._where_new = query, where, where_new
-        self._replacements = Replacements(key if query.joins_replacements else [])
-        self._changes: list[Change] = []
-        self._endings: list[tuple[list[int], Commit | None]] = []
+        self._limit = limit
         self._open: dict[int, Matches] = defaultdict(Matches)
         self._with_rows: deque[Matches] = deque()
+        self._open_bytes = self._listed_bytes = self._listed = 0
+
+    def add(self, change: Change, size: int) -> None:
+        matches = self._open[change.xid]
+        matches.counts[change.kind] = matches.counts.get(change.kind, 0) + 1
+        if len(matches.kept) < self._limit and self._open_bytes < MAX_BYTES:
+            matches.kept.append((change, size))
+            self._open_bytes += size
+
+    def add_fault(self, xid: int, reason: str) -> None:
+        if reason not in self._open[xid].faults:
+            self._open[xid].faults += (reason,)
+
+    def end(self, xids: list[int], commit: Commit | None) -> None:
+        if self._open.keys().isdisjoint(xids):
+            return
+        matches, *savepoints = (self._open.pop(xid) for xid in xids if xid in self._open)
+        for other in savepoints:
+            matches.counts = dict(Counter(matches.counts) + Counter(other.counts))
+            matches.kept += other.kept
+            matches.faults = tuple({*matches.faults, *other.faults})
+        matches.kept.sort(key=lambda pair: pair[0].lsn)
+        size = sum(size for _, size in matches.kept)
+        self._open_bytes -= size
+        if commit is None:
+            return
+        for reason in matches.faults:
+            times = (*self.faults.get(reason, ()), commit.time)
+            self.faults[reason] = min(times), max(times)
+        if matches.counts:
+            self._list(commit, matches, size)
+
+    def _list(self, commit: Commit, matches: Matches, size: int) -> None:
+        if len(self.found) == self.found.maxlen:
+            self.cut_at = self.found[0][0].time
+        self.found.append((commit, matches))
+        if matches.kept:
+            self._with_rows.append(matches)
+        self._listed += len(matches.kept)
+        self._listed_bytes += size
+        while self._listed > self._limit or self._listed_bytes > MAX_BYTES:
+            _, freed = self._with_rows[0].kept.pop()
+            self._listed -= 1
+            self._listed_bytes -= freed
+            if not self._with_rows[0].kept:
+                self._with_rows.popleft()
+
+
+class Collector:
+    """Tests changes in batches, because each test asks the temporary server. Call `flush` at the end.
+
+    The matches go to `listing`. Those that the query lists apart go to `inserted`, where they displace none.
+    """
+
+    def __init__(
+        self,
+        query: HistoryQuery,
+        key: list[str],
+        where: RowTest,
+        where_new: RowTest,
+        text: TextTest | None,
+    ) -> None:
+        self.listing = Listing(query.limit)
+        self.inserted = Listing(MAX_INSERTED_APART)
+        self._text = text
+        self._query, self._where, self._where_new = query, where, where_new
+        self._kinds = (*query.kinds, "inserted") if query.inserted_apart else query.kinds
+        self._joined_key = key if query.joins_replacements else []
+        self._replacements = Replacements(self._joined_key)
+        self._changes: list[Change] = []
+        self._endings: list[tuple[list[int], Commit | None]] = []
         self._chunks: dict[int, Chunks] = {}
         self._earlier_chunks: dict[int, Chunks] = {}
-        self._waiting_bytes = self._open_bytes = self._listed_bytes = self._listed = 0
+        self._waiting_bytes = 0
+
+    def row_filter(self) -> RowFilter | None:
+        """Return a filter for the changes to add, unless rows without the text matter too.
+
+        They do to the check of a condition's spelling, and as the delete or the insert of a replaced row.
+        """
+        if self._text is None or self._query.where or self._query.where_new or self._joined_key:
+            return None
+        return RowFilter(self._text, wants_inserts="inserted" in self._kinds)
 
     def add(self, lsn: int, xid: int, old: Row | None, new: Row | None, size: int) -> None:
         kind = "inserted"
@@ -194,7 +272,7 @@ class Collector:
             kind = "updated" if new else "deleted"
         change = Change(lsn, xid, kind, old, new, {}, size + CHANGE_BYTES)
         is_held = self._replacements.hold(change)
-        if not is_held and kind in self._query.kinds:
+        if not is_held and kind in self._kinds:
             self._changes.append(change)
         self._wait(size + CHANGE_BYTES)
 
@@ -204,8 +282,7 @@ class Collector:
         self._wait(len(row))
 
     def add_fault(self, xid: int, reason: str) -> None:
-        if reason not in self._open[xid].faults:
-            self._open[xid].faults += (reason,)
+        self.listing.add_fault(xid, reason)
 
     def end(self, xids: list[int], commit: Commit | None) -> None:
         """End a transaction. Without `commit`, it was rolled back or is outside the period."""
@@ -232,14 +309,14 @@ class Collector:
             if answer is not False:
                 answered.append((change, answer))
         self._changes = []
-        if self.text:
-            self._find_text(self.text, [change for change, _ in answered])
+        if self._text:
+            self._find_text(self._text, [change for change, _ in answered])
         for change, answer in answered:
-            if change.match or not self.text:
+            if change.match or not self._text:
                 self._keep(change, answer)
         for xids, commit in self._endings:
-            if not self._open.keys().isdisjoint(xids):
-                self._close(xids, commit)
+            self.listing.end(xids, commit)
+            self.inserted.end(xids, commit)
         self._endings = []
         self._waiting_bytes = 0
         self._chunks, self._earlier_chunks = {}, self._chunks
@@ -260,7 +337,7 @@ class Collector:
             if change.match:
                 continue
             if change.has_waited or change.xid in ended:
-                self.add_fault(change.xid, UNSEARCHED)
+                self._listing_of(change).add_fault(change.xid, UNSEARCHED)
             else:
                 change.has_waited = True
                 self._changes.append(change)
@@ -277,7 +354,7 @@ class Collector:
                     value = self._long_value(change, row, name)
                 if value is Unread.VALUE:
                     is_read = False
-                elif value and text.may_be_in(value):
+                elif value and text.may_be_in(codec, value):
                     if codec:
                         candidates.append((change, name, (codec, value)))
                     elif part := text.find_unprinted(value):
@@ -307,11 +384,10 @@ class Collector:
         if answer is None:
             self.add_fault(change.xid, UNTESTED)
         elif answer:
-            matches = self._open[change.xid]
-            matches.counts[change.kind] = matches.counts.get(change.kind, 0) + 1
-            if len(matches.kept) < self._query.limit and self._open_bytes < MAX_BYTES:
-                matches.kept.append((change, size))
-                self._open_bytes += size
+            self._listing_of(change).add(change, size)
+
+    def _listing_of(self, change: Change) -> Listing:
+        return self.listing if change.kind in self._query.kinds else self.inserted
 
     def _attach_chunks(self, change: Change) -> int:
         """Give a change its large values, and return about how many bytes it takes when it is printed."""
@@ -328,35 +404,3 @@ class Collector:
                 change.chunks[pointer.value_id] = self._chunks_of(pointer.value_id)
                 size += pointer.plain_bytes
         return size
-
-    def _close(self, xids: list[int], commit: Commit | None) -> None:
-        matches, *savepoints = (self._open.pop(xid) for xid in xids if xid in self._open)
-        for other in savepoints:
-            matches.counts = dict(Counter(matches.counts) + Counter(other.counts))
-            matches.kept += other.kept
-            matches.faults = tuple({*matches.faults, *other.faults})
-        matches.kept.sort(key=lambda pair: pair[0].lsn)
-        size = sum(size for _, size in matches.kept)
-        self._open_bytes -= size
-        if commit is None:
-            return
-        for reason in matches.faults:
-            times = (*self.faults.get(reason, ()), commit.time)
-            self.faults[reason] = min(times), max(times)
-        if matches.counts:
-            self._list(commit, matches, size)
-
-    def _list(self, commit: Commit, matches: Matches, size: int) -> None:
-        if len(self.found) == self.found.maxlen:
-            self.cut_at = self.found[0][0].time
-        self.found.append((commit, matches))
-        if matches.kept:
-            self._with_rows.append(matches)
-        self._listed += len(matches.kept)
-        self._listed_bytes += size
-        while self._listed > self._query.limit or self._listed_bytes > MAX_BYTES:
-            _, freed = self._with_rows[0].kept.pop()
-            self._listed -= 1
-            self._listed_bytes -= freed
-            if not self._with_rows[0].kept:
-                self._with_rows.popleft()

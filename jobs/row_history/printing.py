@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import lru_cache
 
-from jobs.pitr.transactions.summary import TransactionId
+from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.repair.decoding.decoder import Codec
 from jobs.row_history.display import excerpt
 from jobs.row_history.layouts import Row
 from jobs.row_history.matches import Change, Commit, Matches
 from jobs.row_history.result import Entry, RowChange, Values
+from pgbr.postgres.wal.row_counts import RowChanges
 
 # The first pattern that a column's name matches makes it the one that people know the row by.
 TITLES = ("title|subject|headline", "name", "user_?name|login|email|label|slug", ".*(title|name)")
 
 
 class Printer:
-    def __init__(self) -> None:
+    """`describe` names all rows of a commit that has them."""
+
+    def __init__(self, describe: Callable[[int, RowChanges], Transaction]) -> None:
+        self._describe = describe
         self._texts: dict[Codec, dict[bytes, str]] = {}
 
     def entries(self, found: Sequence[tuple[Commit, Matches]]) -> list[Entry]:
@@ -28,10 +33,22 @@ class Printer:
         entries = []
         for commit, matches in reversed(found):
             changes = [self._print(change) for change, _ in matches.kept]
-            entries.append(
-                Entry(str(TransactionId(*commit.id)), commit.time, matches.counts, changes, commit.by_pgbr)
+            entry = Entry(
+                str(TransactionId(*commit.id)), commit.time, matches.counts, changes, commit.by_pgbr
             )
+            entries.append(self._with_summary(entry, commit))
         return entries
+
+    def _with_summary(self, entry: Entry, commit: Commit) -> Entry:
+        if commit.rows is None:
+            return entry
+        timeline, _, _ = commit.id
+        whole = self._describe(timeline, commit.rows)
+        if whole.rows <= sum(entry.counts.values()):
+            return entry
+        # The scan reports a transaction whose start it missed as a gap, and the entry itself names pgbr.
+        summary = replace(whole, is_exact=True, by_pgbr=False).summary
+        return replace(entry, summary=summary, tables=[table.name for table in whole.tables])
 
     def _decode(self, changes: Iterable[Change]) -> None:
         wanted: dict[Codec, set[bytes]] = defaultdict(set)

@@ -11,6 +11,7 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.models import QueuedJob, RestoreJob
 from jobs.pitr.recovery.replay import Progress
 from jobs.queue.job import Job
+from jobs.repair.previews.stored import as_worker
 from jobs.repair.processor import as_failure
 from jobs.row_history import stored
 from jobs.row_history.enqueue import HistoryOrder
@@ -34,7 +35,10 @@ class HistoryProcessor:
             job_directory(job) as folder,
             report_progress(job, control, progress),
         ):
-            history = read_history(order.server, conninfo, order.query, order.keys, folder, control, progress)
+            show = partial(as_worker, job, control, stored.put_provisional, job.id)
+            history = read_history(
+                order.server, conninfo, order.query, order.keys, folder, control, progress, show
+            )
         warnings = [] if history.is_complete else [INCOMPLETE]
         yield Outcome({"warnings": warnings}, partial(stored.put_history, job.id, history))
 

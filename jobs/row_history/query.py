@@ -21,6 +21,8 @@ class HistoryQuery:
     updates. `since` defaults to a day before `until`, and that to the end of the stored WAL.
 
     `search` is a text that the old or the new row must contain. It finds inserts only if `only` has them.
+    With `inserted_apart`, it also finds them without `only`, and they get a list of their own. With
+    `match_underscores`, a space in the text also matches an underscore.
     """
 
     table: str
@@ -32,6 +34,8 @@ class HistoryQuery:
     until: datetime | None = None
     limit: int = DEFAULT_LIMIT
     search: str = field(default="", repr=False)
+    inserted_apart: bool = False
+    match_underscores: bool = False
 
     @property
     def kinds(self) -> tuple[str, ...]:
@@ -40,6 +44,11 @@ class HistoryQuery:
         if self.columns:
             return ("updated",)
         return ("deleted", "updated") if self.search else ("deleted", "updated", "inserted")
+
+    @property
+    def omits_inserts(self) -> bool:
+        """Whether inserted rows are not among the `kinds`, although the user has not ruled them out."""
+        return bool(self.search) and not (self.only or self.named_columns)
 
     @property
     def joins_replacements(self) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,6 +22,7 @@ from jobs.pitr.recovery.route_records import find_start, read_route
 from jobs.pitr.recovery.server_requirements import missing_features
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
+from jobs.pitr.transactions.naming import Namer
 from jobs.repair.decoding.catalog import (
     Catalog,
     NoSuchTable,
@@ -38,7 +39,7 @@ from jobs.repair.selections.conditions import Remarks, check_conditions
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history import limits
 from jobs.row_history.following import Follower
-from jobs.row_history.matches import MAX_TRANSACTIONS, Collector
+from jobs.row_history.matches import MAX_INSERTED_APART, MAX_TRANSACTIONS, Collector
 from jobs.row_history.matching import RowTest, Spelling, with_column_names
 from jobs.row_history.period import Period, Stretch, plan_period
 from jobs.row_history.printing import Printer
@@ -55,6 +56,8 @@ from pgbr.postgres.wal.heap import HeapReader
 from pgbr.util.text import format_bytes, format_names
 
 APPLICATION_NAME = "pgbr history"
+# A provisional pass starts at a checkpoint. It is skipped if it would then read more of the WAL than this.
+MAX_PROVISIONAL_SHARE = 0.25
 
 
 @dataclass(frozen=True)
@@ -106,8 +109,12 @@ def read_history(
     folder: Path,
     control: JobControl,
     progress: Progress,
+    on_provisional: Callable[[History], object] | None = None,
 ) -> History:
-    """Read a history in the job's directory `folder`. Raise `JobFailed`, `HandBack` or `Stopped`."""
+    """Read a history in the job's directory `folder`. Raise `JobFailed`, `HandBack` or `Stopped`.
+
+    If the period has much WAL, `on_provisional` first gets the history of its newest part.
+    """
     try:
         with as_job_failure(control, conninfo.secrets):
             # The period comes first, so that the catalog is at least as new as its WAL.
@@ -120,7 +127,7 @@ def read_history(
     reader = _Reader(server, live, keys, folder, control, progress, history)
     with replay.as_recovery_failure(control, progress):
         for stretch in period.stretches if live.tables else ():
-            reader.read(stretch)
+            reader.read(stretch, on_provisional if stretch is period.stretches[0] else None)
     history.notes.extend(reader.spelling.check() + live.remarks.notes)
     if query.search:
         history.notes.append(limits.NOT_SEARCHED)
@@ -205,7 +212,7 @@ class _Reader:
     history: History
     spelling: Spelling = field(default_factory=Spelling)
 
-    def read(self, stretch: Stretch) -> None:
+    def read(self, stretch: Stretch, on_provisional: Callable[[History], object] | None) -> None:
         target = RecoveryTarget(self.server, at=stretch.plan.base.consistent_at, keys=self.keys)
         route = self.control.retry_on_outage(partial(plan_route, target))
         database_oid = self.live.catalog.database_oid
@@ -219,17 +226,47 @@ class _Reader:
             tables = [(live, read_table(session, catalog, live.oid)) for live in self.live.tables]
             name = recovered.databases.get(database_oid)
             is_private = name is None or is_temporary_name(name)
-            followers = self._followers(tables, decoder, is_private=is_private)
-            self._scan(stretch, replace(route, plan=stretch.plan), followers, decoder)
-        for live, base in tables:
-            self.control.retry_on_outage(partial(self._add_limits, stretch, live, base))
+            follow = partial(self._followers, tables, decoder, is_private=is_private)
+            route = replace(route, plan=stretch.plan)
+            if on_provisional and not is_private:
+                self._read_newest(stretch, route, follow, decoder, on_provisional)
+            # Only the WAL since the base backup proves that a newer database was not still being scrubbed.
+            first_lsn = stretch.plan.base.end_lsn if is_private else stretch.first_lsn
+            self.progress.begin("reading WAL")
+            start = find_start(route, first_lsn, self.folder, self.control)
+            self._scan(stretch, start, route, follow(), decoder)
+        self._add_limits(stretch, tables)
         self.history.notes.extend(route.warnings)
 
-    def _add_limits(self, stretch: Stretch, live: Table, base: Table) -> None:
-        if self.live.query.table:
-            self.history.notes.extend(limits.table_notes(stretch, live, base))
-        for gap in limits.table_gaps(self.server, stretch, live, base):
-            self.history.gaps.append(replace(gap, tables=(".".join(live.name),)))
+    def _read_newest(
+        self,
+        stretch: Stretch,
+        route: Route,
+        follow: Callable[[], list[Follower]],
+        decoder: Decoder,
+        on_provisional: Callable[[History], object],
+    ) -> None:
+        """Report the history of a stretch's end. The final pass reads that again, and uses none of this."""
+        newest = stretch.newest_part()
+        if newest is None:
+            return
+        self.progress.begin("reading WAL")
+        start = find_start(route, newest.first_lsn, self.folder, self.control)
+        if stretch.end_lsn - start > (stretch.end_lsn - stretch.first_lsn) * MAX_PROVISIONAL_SHARE:
+            return
+        history = History(self.history.table, newest.since, newest.until, [], [], [])
+        replace(self, history=history, spelling=Spelling())._scan(newest, start, route, follow(), decoder)
+        gaps = limits.fold_gaps([*history.gaps, *limits.unlisted_rows(history.entries)])
+        on_provisional(replace(history, gaps=gaps))
+
+    def _add_limits(self, stretch: Stretch, tables: list[tuple[Table, Table]]) -> None:
+        find_drops = partial(limits.drops_since, self.server, self.live.catalog, stretch.since)
+        drops = self.control.retry_on_outage(find_drops)
+        for live, base in tables:
+            if self.live.query.table:
+                self.history.notes.extend(limits.table_notes(stretch, live, base))
+            for gap in limits.table_gaps(drops, stretch, live, base):
+                self.history.gaps.append(replace(gap, tables=(".".join(live.name),)))
 
     def _session(self, recovered: Recovered) -> Session:
         """Connect to the table's database, on a server with the libraries of its types if there is one."""
@@ -265,19 +302,21 @@ class _Reader:
         table = self.live.tables[0]  # A query with conditions has only one.
         where = RowTest(query.where, table, decoder, "--where", self.spelling)
         where_new = RowTest(query.where_new, table, decoder, "--where-new", self.spelling)
-        text = TextTest(query.search, self.live.catalog.settings["server_encoding"]) if query.search else None
+        text = None
+        if query.search:
+            encoding = self.live.catalog.settings["server_encoding"]
+            text = TextTest(query.search, encoding, match_underscores=query.match_underscores)
         listed = sum(len(entry.changes) for entry in self.history.entries)
         key = table.key if query.table else []
         return Collector(replace(query, limit=query.limit - listed), key, where, where_new, text)
 
-    def _scan(self, stretch: Stretch, route: Route, followers: list[Follower], decoder: Decoder) -> None:
+    def _scan(
+        self, stretch: Stretch, start: int, route: Route, followers: list[Follower], decoder: Decoder
+    ) -> None:
+        """Read the WAL from the redo point `start` to the end of a stretch."""
         history = self.history
         major = self.server.major or 0
         collector = self._collector(decoder)
-        # Only the WAL since the base backup proves that a newer database was not still being scrubbed.
-        first_lsn = stretch.plan.base.end_lsn if followers[0].is_private else stretch.first_lsn
-        self.progress.begin("reading WAL")
-        start = find_start(route, first_lsn, self.folder, self.control)
         for follower in followers:
             follower.start_at(start)
         self.progress.total = max(stretch.end_lsn - start, 0)
@@ -285,13 +324,24 @@ class _Reader:
             HeapReader(self.folder, major) as heap,
             closing(read_route(route, start, stretch.end_lsn, self.folder, self.control)) as batches,
         ):
-            scan = Scan(stretch, followers, heap, collector, major)
+            scan = Scan(stretch, followers, heap, collector, major, route.open_transactions)
             for batch in batches:
                 scan.read(batch)
                 self.progress.advance(batch.records[-1][0] - start)
         history.gaps.extend(scan.finish())
         if followers[0].replaced_columns() & self.live.query.named_columns:
             history.gaps.append(Gap(stretch.since, stretch.until, limits.REPLACED_COLUMN))
-        if collector.cut_at:
-            history.gaps.append(Gap(stretch.since, collector.cut_at, limits.TOO_MANY))
-        history.entries.extend(Printer().entries(collector.found))
+        if collector.listing.cut_at:
+            history.gaps.append(Gap(stretch.since, collector.listing.cut_at, limits.TOO_MANY))
+        self._add_entries(collector)
+
+    def _add_entries(self, collector: Collector) -> None:
+        history = self.history
+        namer = self.control.retry_on_outage(partial(Namer, self.server, self.live.catalog.database_oid))
+        printer = Printer(lambda *commit: self.control.retry_on_outage(partial(namer.describe, *commit)))
+        history.entries.extend(printer.entries(collector.listing.found))
+        found = list(collector.inserted.found)
+        history.inserted.extend(printer.entries(found[-MAX_INSERTED_APART:]))
+        if collector.inserted.faults or max(len(found), len(history.inserted)) > MAX_INSERTED_APART:
+            history.notes.append(limits.SOME_INSERTED)
+        del history.inserted[MAX_INSERTED_APART:]

@@ -34,6 +34,7 @@ class Entry:
 
     `counts` has all of them by kind, even if the limit leaves some out of `changes`. `by_pgbr` says that it
     was a repair or a table restore. `reverted_by` is the ID of a job that has taken it back.
+    If a search matched only some of its rows, `summary` says all that it did, and `tables` names the tables.
     """
 
     transaction: str
@@ -43,6 +44,8 @@ class Entry:
     by_pgbr: bool = False
     reverted_by: str | None = None
     partly_reverted: bool = False
+    summary: str = ""
+    tables: list[str] = field(default_factory=list)
 
     @property
     def is_reverted(self) -> bool:
@@ -76,6 +79,7 @@ class History:
     """The transactions that committed from `since` to `until`, newest first.
 
     `table` is qualified, or is "all tables". `notes` name the limits that do not make the list incomplete.
+    `inserted` are the newest of the inserts that the query lists apart.
     """
 
     table: str
@@ -84,6 +88,7 @@ class History:
     entries: list[Entry]
     gaps: list[Gap]
     notes: list[str]
+    inserted: list[Entry] = field(default_factory=list)
 
     @property
     def is_complete(self) -> bool:

@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
+from jobs.pitr.transactions.naming import user_changes
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.row_history.following import Event, Follower
-from jobs.row_history.layouts import Layout, Row
+from jobs.row_history.layouts import Row
 from jobs.row_history.matches import Collector, Commit
 from jobs.row_history.period import Stretch
 from jobs.row_history.result import Gap
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
 from pgbr.postgres.wal import control_records as records
-from pgbr.postgres.wal.heap import Change, HeapReader
+from pgbr.postgres.wal.commits import CommitReader
+from pgbr.postgres.wal.heap import (
+    BLOCK_FLAGS_AT,
+    MAY_HAVE_IMAGE,
+    OTHER_KINDS,
+    WRITE_KINDS,
+    Change,
+    HeapReader,
+)
 from pgbr.postgres.wal.row_counts import precedes
-from pgbr.postgres.wal.rows import FLAGS_AT, HAS_VARIABLE_LENGTHS, WrongLayout, split_row
-from pgbr.postgres.wal.walker import Batch, parsing
+from pgbr.postgres.wal.rows import WrongLayout, split_row
+from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
 
 CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING, records.PROMOTION}
 BEGAN_EARLIER = "A transaction began before the WAL that was read, so its first changes may be missing."
@@ -42,12 +52,23 @@ class Scan:
     """Passes the tables' changes to the collector, and finds the periods in which that misses some."""
 
     def __init__(
-        self, stretch: Stretch, followers: list[Follower], heap: HeapReader, collector: Collector, major: int
+        self,
+        stretch: Stretch,
+        followers: list[Follower],
+        heap: HeapReader,
+        collector: Collector,
+        major: int,
+        databases: Mapping[int, int],
     ) -> None:
+        """`databases` has the OID of the database of some transactions that began before the scan."""
         self._stretch = stretch
         self._followers = followers
         self._heap = heap
         self._collector = collector
+        self._filter = collector.row_filter()
+        self._databases = dict(databases)
+        self._counter = CommitReader(None, stretch.plan.timeline, major) if followers[0].is_search else None
+        self._commits: dict[int, Commit] = {}  # those of the current batch that may have a match, by LSN
         self._files = followers[0].files
         self._definers: set[int] = set()  # the open transactions that have written to a catalog
         self._major = major
@@ -65,10 +86,16 @@ class Scan:
         data = batch.data
         files = self._files
         writers = self._writers
+        without_match = set()
+        if self._has_older:
+            self._note_databases(batch)
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
                 if kind not in CONTROL_KINDS:
-                    if file in files:
+                    # Locks and prunings matter only for their images, and are a third of a table's records.
+                    if file in files and (
+                        kind not in OTHER_KINDS or data[start + BLOCK_FLAGS_AT] & MAY_HAVE_IMAGE
+                    ):
                         for change in self._heap.read(lsn, kind, file, data[start : start + length]):
                             self._add(lsn, xid, file, change)
                 elif kind not in records.ENDINGS:
@@ -77,12 +104,18 @@ class Scan:
                     self._end(
                         lsn, kind, records.read_ending(data[start : start + length], xid, kind, self._major)
                     )
+                else:
+                    without_match.add(xid)
+        if self._counter:
+            self._count_rows(self._counter, batch, without_match)
+        self._commits.clear()
 
     def finish(self) -> list[Gap]:
         self._collector.flush()
-        if NO_IMAGES in self._collector.faults:
+        faults = self._collector.listing.faults
+        if NO_IMAGES in faults:
             raise JobFailed(f"{NO_IMAGES} `{command('pitr transactions')}` still lists the transactions.")
-        for reason, (first, last) in self._collector.faults.items():
+        for reason, (first, last) in faults.items():
             self._gaps.append(Gap(first, last, reason))
         period = self._stretch.since, self._stretch.until
         for follower in self._followers:
@@ -94,12 +127,25 @@ class Scan:
                 self._add_gap(Gap(*period, DETACHED_LATER), follower)
         return self._gaps
 
+    def _note_databases(self, batch: Batch) -> None:
+        """A transaction writes to only one database, so one record shows which an older one is in."""
+        for _, _, _, xid, kind, file in batch.records:
+            if kind in WRITE_KINDS and self._began_earlier(xid):
+                database_oid, _ = split_file_key(file)
+                if database_oid:  # Otherwise it is a catalog of the whole server.
+                    self._databases[xid] = database_oid
+
+    def _count_rows(self, counter: CommitReader, batch: Batch, without_match: set[int]) -> None:
+        """Count all rows of the transactions that may have a match, or may still get one."""
+        for rows in user_changes(counter.read(batch, ignoring=without_match)):
+            if commit := self._commits.get(rows.lsn):
+                commit.rows = rows
+
     def _add(self, lsn: int, xid: int, file: int, change: Change) -> None:
         old, new, moves = change
         follower = self._files[file]
         if self._is_newly_promoted and (old is None or new is None):
-            self._writers.add(xid)
-            self._collector.add_fault(xid, AFTER_FAILOVER)
+            self._add_fault(xid, AFTER_FAILOVER)
             return
         layout = follower.layouts.get(file)
         if layout is None:
@@ -108,22 +154,25 @@ class Scan:
             return
         if follower.is_private or file in follower.copies:
             return
-        self._writers.add(xid)
         if follower.unproven or follower.empty:
             follower.saw_write(file)
-        if not follower.is_attached(file, xid):
-            self._collector.add_fault(xid, NOT_ATTACHED)
+        if file in follower.doubtful_files and not follower.is_attached(file, xid):
+            self._add_fault(xid, NOT_ATTACHED)
         if old is None or new is None:
-            self._collector.add_fault(xid, NO_IMAGES if file in self._first_files else UNREADABLE)
+            self._add_fault(xid, NO_IMAGES if file in self._first_files else UNREADABLE)
             return
-        if self._collector.text and not (moves or self._moving or _may_have_text(old, new, layout)):
+        row_filter = None if moves or self._moving else self._filter  # Either half of a move can match.
+        if row_filter and row_filter.rules_out_bytes(old, new, layout):
             return
         try:
             before = Row(layout, split_row(old, layout.shapes)) if old else None
             after = Row(layout, split_row(new, layout.shapes)) if new else None
         except WrongLayout:
-            self._collector.add_fault(xid, UNREADABLE)
+            self._add_fault(xid, UNREADABLE)
             return
+        if row_filter and row_filter.rules_out_values(before, after, layout):
+            return
+        self._writers.add(xid)
         # A move to another partition is a delete and then an insert, unless a trigger skips the insert.
         if self._moving and (xid, follower) in self._moving:
             if before:
@@ -135,9 +184,14 @@ class Scan:
         else:
             self._collector.add(lsn, xid, before, after, len(old) + len(new))
 
+    def _add_fault(self, xid: int, reason: str) -> None:
+        self._writers.add(xid)
+        self._collector.add_fault(xid, reason)
+
     def _add_other(self, xid: int, file: int, old: bytes, new: bytes) -> None:
         if file in self._files[file].catalogs:
             self._definers.add(xid)
+            self._writers.add(xid)
             for follower in self._followers:
                 follower.read_catalog_row(file, xid, old, new)
         else:
@@ -166,6 +220,11 @@ class Scan:
     def _began_earlier(self, xid: int) -> bool:
         return self._has_older and (self._whole_from is None or precedes(xid, self._whole_from))
 
+    def _is_elsewhere(self, ending: records.Ending) -> bool:
+        """Return whether a transaction is known to have run in another database."""
+        known = {ending.database_oid, *(self._databases.get(xid, 0) for xid in ending.xids)} - {0}
+        return bool(known) and self._followers[0].database_oid not in known
+
     def _end(self, lsn: int, kind: int, ending: records.Ending) -> None:
         xids, stretch, commit = ending.xids, self._stretch, None
         self._writers.difference_update(xids)
@@ -180,7 +239,8 @@ class Scan:
                     self._follow(follower, ending, TransactionId(*transaction))
             if stretch.since <= ending.time <= stretch.until:
                 commit = Commit(transaction, ending.time, not self._followers[0].own_xids.isdisjoint(xids))
-                if self._began_earlier(xids[0]):
+                self._commits[lsn] = commit
+                if self._began_earlier(xids[0]) and not self._is_elsewhere(ending):
                     self._collector.add_fault(xids[0], BEGAN_EARLIER)
         self._definers.difference_update(xids)
         self._collector.end(xids, commit)
@@ -204,11 +264,3 @@ class Scan:
         end = min(gap.end, self._stretch.until)
         if start <= end:
             self._gaps.append(replace(gap, start=start, end=end, tables=(follower.name,)))
-
-
-def _may_have_text(old: bytes, new: bytes, layout: Layout) -> bool:
-    """Return False for rows that have only numbers, times and NULLs, without splitting them."""
-    for row in (old, new):
-        if row and row[FLAGS_AT] & HAS_VARIABLE_LENGTHS:
-            return True
-    return layout.has_missing_values

@@ -25,18 +25,24 @@ from jobs.row_history.query import HistoryQuery
 from jobs.row_history.result import Entry, Gap, History, RowChange
 from pgbr.util.text import iso_time
 
-QUERY, RESULT = "history query", "history"
+QUERY, RESULT, PROVISIONAL = "history query", "history", "provisional history"
+OMITTED_INSERTS = "Inserted rows were left out. To list them, add `--only inserted`."
+EXACT_SPACES = "A space did not match an underscore. To allow that, add `--match-underscores`."
 
 
 @dataclass(frozen=True)
 class StoredHistory:
-    """A job's query and result, which are deleted at `expires_at`."""
+    """A job's query and result, which are deleted at `expires_at`.
+
+    If it `is_provisional`, the job is still running, and has read only the history's own period.
+    """
 
     server: PitrServer
     database: Database
     query: HistoryQuery
     history: History
     expires_at: datetime
+    is_provisional: bool = False
 
     @property
     def revertible(self) -> list[str]:
@@ -44,8 +50,18 @@ class StoredHistory:
         entries = reversed(self.history.entries)
         return [entry.transaction for entry in entries if not (entry.by_pgbr or entry.is_reverted)]
 
+    @property
+    def notes(self) -> list[str]:
+        """The notes for the command and the API. They name the options that the dashboard always uses."""
+        query, notes = self.query, list(self.history.notes)
+        if query.omits_inserts:
+            notes.append(OMITTED_INSERTS)
+        if " " in query.search and not (query.match_underscores or self.history.entries):
+            notes.append(EXACT_SPACES)
+        return notes
+
     def as_dict(self) -> dict[str, Any]:
-        return _as_dict(self.history) | {"expires_at": iso_time(self.expires_at)}
+        return _as_dict(self.history) | {"notes": self.notes, "expires_at": iso_time(self.expires_at)}
 
 
 def require_rights(database: Database, by: User) -> None:
@@ -84,19 +100,34 @@ def view_history(row: RestoreJob, *, by: User) -> StoredHistory:
     """Return a job's result, and record the view. Raises `ServiceError`, or `Conflict` if it has none."""
     if row.status != Status.COMPLETED:
         raise Conflict(f"Job {row.id} has no result, because it has not completed.")
-    query = view_query(row, by=by)
-    expires_at, result = stored.available_until(row, RESULT), stored.load_document(row.id, RESULT)
-    if expires_at is None or result is None:
+    result = _view(row, RESULT, by)
+    if result is None:
         raise _expired(row)
+    return result
+
+
+def has_provisional(row: RestoreJob) -> bool:
+    return row.status == Status.RUNNING and stored.available_until(row, PROVISIONAL) is not None
+
+
+def view_provisional(row: RestoreJob, *, by: User) -> StoredHistory | None:
+    """Return what a running job has found so far, if anything, by the rules of `view_history`."""
+    return _view(row, PROVISIONAL, by) if has_provisional(row) else None
+
+
+def _view(row: RestoreJob, part: str, by: User) -> StoredHistory | None:
+    query = view_query(row, by=by)
+    expires_at, result = stored.available_until(row, part), stored.load_document(row.id, part)
+    if expires_at is None or result is None:
+        return None
     server, database = recorded_source(row)
     history = _from_dict(result)
     reverted = reverted_transactions(server)
-    for place, entry in enumerate(history.entries):
-        if revert := reverted.get(entry.transaction):
-            history.entries[place] = replace(
-                entry, reverted_by=revert.job_id, partly_reverted=revert.is_partial
-            )
-    return StoredHistory(server, database, query, history, expires_at)
+    for entries in (history.entries, history.inserted):
+        for place, entry in enumerate(entries):
+            if revert := reverted.get(entry.transaction):
+                entries[place] = replace(entry, reverted_by=revert.job_id, partly_reverted=revert.is_partial)
+    return StoredHistory(server, database, query, history, expires_at, is_provisional=part == PROVISIONAL)
 
 
 def put_query(job_id: UUID, query: HistoryQuery) -> None:
@@ -107,8 +138,9 @@ def put_query(job_id: UUID, query: HistoryQuery) -> None:
         "until": iso_time(query.until),
     }
     values = vars(query) | texts
-    if not query.search:  # A worker of 1.3.0 does not know this key.
-        del values["search"]
+    for name in ("search", "inserted_apart", "match_underscores"):
+        if not values[name]:  # An older worker does not know these keys.
+            del values[name]
     stored.put_document(job_id, QUERY, values)
 
 
@@ -125,7 +157,17 @@ def load_query(row: RestoreJob) -> HistoryQuery:
 
 
 def put_history(job_id: UUID, history: History) -> None:
-    stored.put_document(job_id, RESULT, _as_dict(history))
+    _put(job_id, RESULT, history)
+
+
+def put_provisional(job_id: UUID, history: History) -> None:
+    _put(job_id, PROVISIONAL, history)
+
+
+def _put(job_id: UUID, part: str, history: History) -> None:
+    """Store a result in place of any provisional one. Call this in a transaction."""
+    stored.delete_document(job_id, PROVISIONAL)
+    stored.put_document(job_id, part, _as_dict(history) | {"inserted": _entries_as_list(history.inserted)})
 
 
 def _expired(row: RestoreJob) -> Conflict:
@@ -134,11 +176,6 @@ def _expired(row: RestoreJob) -> Conflict:
 
 def _as_dict(history: History) -> dict[str, Any]:
     """Return a result as JSON. Its keys are public, because the command and the API print it."""
-    entries = []
-    for entry in history.entries:
-        entries.append(
-            vars(entry) | {"time": iso_time(entry.time), "changes": list(map(vars, entry.changes))}
-        )
     gaps = [vars(gap) | {"start": iso_time(gap.start), "end": iso_time(gap.end)} for gap in history.gaps]
     return {
         "table": history.table,
@@ -147,20 +184,35 @@ def _as_dict(history: History) -> dict[str, Any]:
         "complete": history.is_complete,
         "gaps": gaps,
         "notes": history.notes,
-        "entries": entries,
+        "entries": _entries_as_list(history.entries),
     }
 
 
+def _entries_as_list(entries: list[Entry]) -> list[dict[str, Any]]:
+    found = []
+    for entry in entries:
+        found.append(vars(entry) | {"time": iso_time(entry.time), "changes": list(map(vars, entry.changes))})
+    return found
+
+
 def _from_dict(values: dict[str, Any]) -> History:
-    entries = []
-    for entry in values["entries"]:
-        changes = [RowChange(**{"table": values["table"]} | change) for change in entry["changes"]]
-        entries.append(Entry(**_with_times(entry | {"changes": changes}, "time")))
+    entries = _entries_from_list(values["entries"], values["table"])
+    inserted = _entries_from_list(values.get("inserted", []), values["table"])
     gaps = []
     for gap in values["gaps"]:
         gaps.append(Gap(**_with_times(gap, "start", "end") | {"tables": tuple(gap.get("tables", ()))}))
     values = _with_times(values, "since", "until")
-    return History(values["table"], values["since"], values["until"], entries, gaps, values["notes"])
+    return History(
+        values["table"], values["since"], values["until"], entries, gaps, values["notes"], inserted
+    )
+
+
+def _entries_from_list(entries: list[dict[str, Any]], table: str) -> list[Entry]:
+    found = []
+    for entry in entries:
+        changes = [RowChange(**{"table": table} | change) for change in entry["changes"]]
+        found.append(Entry(**_with_times(entry | {"changes": changes}, "time")))
+    return found
 
 
 def _with_times(values: dict[str, Any], *names: str) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from tests.jobs.pitr import sources
 from tests.jobs.pitr.recovering import complete_queued
 from tests.jobs.row_history.reading import history_of
 from tests.jobs.row_history.recorded import mark_caught_up, recorded_history, update
+from tests.jobs.row_history.test_provisional import USERS, paused_search, two_mistakes
 from tests.servers import APP
 
 PROJECTS = """
@@ -71,6 +72,31 @@ def test_a_project_returns_by_its_name_with_its_tasks_in_eight_clicks(open_page,
 
     assert 0 < clicks(page) <= 8
     assert shop.run(ROWS.format("true")) == expected
+
+
+def test_the_newest_match_appears_while_the_search_runs_and_the_result_replaces_it(
+    open_page, shop, monkeypatch
+):
+    shop.run(USERS)
+    shop.back_up()
+    shop.run("INSERT INTO users VALUES (3, 'wrong and new')")
+    early, late = two_mistakes(shop)
+    page = open_page(*LOOKS[0])
+    log_in(page)
+
+    def open_job(row):
+        page.goto(row.kind.url(row.id))
+
+    with paused_search(shop, monkeypatch, open_job, table="", search="wrong", inserted_apart=True):
+        expect(page.locator("ins")).to_have_text("wrong late", timeout=PATIENCE)
+        expect(page.locator("#provisional")).to_be_in_viewport()
+        inspect(page, "history-provisional")
+    page.get_by_label("Select all 2").check(timeout=PATIENCE)
+    expect(page.locator("#provisional")).to_have_count(0)
+    expect(page.locator("#inserted")).to_contain_text("wrong and new")
+    inspect(page, "history-inserted")
+    ticked = page.locator("ol input:checked").evaluate_all("boxes => boxes.map(box => box.value)")
+    assert ticked == [late, early]
 
 
 def test_thousands_are_selected_without_one_and_with_a_truncation(open_page, shop):

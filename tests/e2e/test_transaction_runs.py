@@ -11,8 +11,9 @@ from tests.e2e.flows import PATIENCE, see_completed, see_preview, shot
 from tests.e2e.test_repair import inspect
 from tests.e2e.walking import LOOKS, PASSWORD, log_in
 from tests.jobs.pitr import sources
-from tests.jobs.pitr.recovering import Protected, run_queued, shared_source
+from tests.jobs.pitr.recovering import run_queued, shared_source
 from tests.jobs.repair.ordering import TABLES
+from tests.jobs.repair.streamed import Streamed
 from tests.jobs.repair.test_listing import run_script, xids_of
 from tests.servers import APP
 
@@ -28,7 +29,7 @@ CREATE TABLE sales (product int)
 @pytest.fixture
 def shop(site, tmp_path):
     with shared_source(17) as source:
-        shop = Protected(source, User.objects.create_superuser("root", password=PASSWORD), tmp_path)
+        shop = Streamed(source, User.objects.create_superuser("root", password=PASSWORD), tmp_path)
         shop.server.address = join_addresses(addresses_of(shop.database))
         shop.server.save(update_fields=["address"])
         yield shop

@@ -42,6 +42,11 @@ class Command(RowsCommand):
             help="find changed and deleted rows with this text, in any letter case",
         )
         parser.add_argument(
+            "--match-underscores",
+            action="store_true",
+            help="let a space in the text also match an underscore",
+        )
+        parser.add_argument(
             "--table", metavar="[SCHEMA.]TABLE", help="the table of the rows (default with --search: all)"
         )
         for flag, metavar, text in (
@@ -102,6 +107,7 @@ class Command(RowsCommand):
         query = read_query(
             options["table"] or "",
             search=options["search"] or "",
+            match_underscores=options["match_underscores"],
             where=options["where"] or (),
             where_new=options["where_new"] or (),
             columns=options["column"] or (),

@@ -116,7 +116,9 @@ class HistoryForm(OptionalKeyForm):
             if values[name]:
                 with as_invalid_value(name, ServiceError):
                     given[name] = resolve_bound(self.server, values[name], zone, is_end=name == "until")
-        query = read_query(values["table"], search=values["search"], **given)
+        query = read_query(
+            values["table"], search=values["search"], inserted_apart=True, match_underscores=True, **given
+        )
         return HistoryOrder(self.server, self.database, query, values["private_key"])
 
     def field_of(self, error: Exception) -> str | None:

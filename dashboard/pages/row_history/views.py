@@ -22,12 +22,12 @@ from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, RestoreJob
 from jobs.models.history import Status
 from jobs.requests.row_history import history_server
-from jobs.row_history.display import changed_values, describe_counts, excerpt
+from jobs.row_history.display import changed_values, describe_counts, describe_repeats, excerpt, fold_repeats
 from jobs.row_history.enqueue import check_order, enqueue_history
 from jobs.row_history.limits import DroppedTable
 from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Entry, RowChange
-from jobs.row_history.stored import view_history, view_query
+from jobs.row_history.stored import has_provisional, view_history, view_provisional, view_query
 
 # Each ticked transaction is a field of the request, and Django accepts at most 1,000.
 PAGE_ENTRIES = 200
@@ -102,20 +102,37 @@ def _as_typed(query: HistoryQuery) -> dict[str, Any]:
 
 def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
     """Return one page of a job's timeline. Each view is audited, so a background refresh has none."""
-    if row.status != Status.COMPLETED or LIVE_HEADER in request.headers:
-        return {}
+    if LIVE_HEADER in request.headers:
+        return {"has_provisional": has_provisional(row)}
+    view = view_history if row.status == Status.COMPLETED else view_provisional
     try:
-        result = view_history(row, by=current_user(request))
+        result = view(row, by=current_user(request))
     except USER_ERRORS as error:
-        return {"unavailable": str(error)}
-    has_gap_to_select = any(gap.transaction for gap in result.history.gaps)
-    page = Paginator(result.history.entries, PAGE_ENTRIES).get_page(request.GET.get("page"))
+        return {"unavailable": str(error), "has_provisional": has_provisional(row)}
+    if result is None:
+        return {}
+    history, is_search = result.history, bool(result.query.search)
+    has_gap_to_select = any(gap.transaction for gap in history.gaps) and bool(result.query.table)
+    page = Paginator(history.entries, PAGE_ENTRIES).get_page(request.GET.get("page"))
+    lines = fold_repeats(page) if is_search else [[entry] for entry in page]
+    inserted = history.inserted if page.number == 1 else []
+    can_revert = bool(result.revertible or inserted) or has_gap_to_select
     return {
         "result": result,
-        "history": result.history,
+        "history": history,
+        "has_provisional": result.is_provisional,
         "page": page,
-        "entries": [_entry_context(entry, is_search=bool(result.query.search)) for entry in page],
-        "can_revert": bool(result.revertible) or (has_gap_to_select and bool(result.query.table)),
+        "lines": [_line_context(line, is_search=is_search) for line in lines],
+        "inserted": [_entry_context(entry, is_search=True) for entry in inserted],
+        "can_revert": can_revert and not result.is_provisional,
+    }
+
+
+def _line_context(line: list[Entry], *, is_search: bool) -> dict[str, Any]:
+    return {
+        "entries": [_entry_context(entry, is_search=is_search) for entry in line],
+        "repeats": describe_repeats(line) if len(line) > 1 else "",
+        "since": line[-1].time,
     }
 
 
@@ -132,4 +149,4 @@ def _entry_context(entry: Entry, *, is_search: bool) -> dict[str, Any]:
         labels = [(name, text) for name, text in change.labels.items() if name not in change.key]
         rows.append(vars(change) | {"key": key, "labels": labels, "columns": changed_values(change)})
     unlisted = sum(entry.counts.values()) - len(rows)
-    return vars(entry) | {"summary": describe_counts(entry), "rows": rows, "unlisted": unlisted}
+    return vars(entry) | {"matches": describe_counts(entry), "rows": rows, "unlisted": unlisted}

@@ -9,7 +9,7 @@ const suggestColumns = (table) => {
 
 const startTimeline = (form) => {
   const all = form.querySelector("#select-all");
-  const boxes = [...form.querySelectorAll("ol input[name=transaction]")];
+  const boxes = [...form.querySelectorAll("ol input[name=transaction]")].filter((box) => !box.closest("#inserted"));
   if (all) {
     // It now stands only for the other pages, so that a transaction on this one can be left out.
     const shown = new Set(boxes.map((box) => box.value));

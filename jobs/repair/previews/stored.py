@@ -140,6 +140,10 @@ def put_document(job_id: UUID, part: str, value: object) -> None:
         _put(job_id, part, number, _seal(data[start : start + CHUNK_BYTES]))
 
 
+def delete_document(job_id: UUID, part: str) -> None:
+    RepairChunk.objects.filter(job_id=job_id, part=part).delete()
+
+
 def load_document(job_id: UUID, part: str) -> Any:
     """Return a part's JSON, or None if it is missing or has expired."""
     chunks = _unexpired().filter(job_id=job_id, part=part).order_by("number")

@@ -82,8 +82,7 @@ def test_a_text_is_found_in_any_case_table_and_stored_form(repairs, history, mon
     }
     assert found_rows(history("--search=tromsø", "--table=pages", "--json")) == pages
     assert (
-        "updated id=3 in public.issues, name '100% _done_'\n    stars: 0 -> 1\n\n"
-        in history("--search=%").out
+        "updated id=3 in public.issues, name '100% _done_'\n    stars: 0 -> 1\n" in history("--search=%").out
     )
     records = [*RestoreJob.objects.values(), *QueuedJob.objects.values(), caplog.text]
     assert "troms" not in str(records).lower()

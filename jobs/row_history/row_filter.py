@@ -1,0 +1,104 @@
+"""Ruling out the changes that cannot have a searched text, which are nearly all, before they cost anything.
+
+A change that passes is tested like any other, so the filter must only never rule out a match or a gap.
+"""
+
+from __future__ import annotations
+
+import re
+
+from jobs.row_history.layouts import Layout, Row, Unread
+from jobs.row_history.text_search import TextTest
+from pgbr.postgres.wal.rows import FLAGS_AT, HAS_POINTERS, NULLS_AT, POINTER_TAG, column_count, is_compressed
+
+# No flag of a row says that it has a compressed value. This matches the two headers of one: its stored size,
+# which is below 8 kB and ends with the bits 10, and its plain size, which is not 0 and is below 4 MB. Some
+# pairs of integers match too. The zeros come first, because a pattern that starts with them is fast.
+FIRST_BYTE = b"[" + re.escape(bytes(range(2, 256, 4))) + b"]"
+COMPRESSED_VALUE = re.compile(
+    rb"\0\0(?<=%s[\0-\x7f]\0\0)(?!\0\0\0)..[\0-\x3f][\0\x40]" % FIRST_BYTE, re.DOTALL
+)
+
+
+MAX_REMEMBERED = 500_000  # hashes of all tables, which take about 50 MB
+
+
+class RowFilter:
+    """`wants_inserts` says whether an inserted row can be a match."""
+
+    def __init__(self, text: TextTest, *, wants_inserts: bool) -> None:
+        self._text = text
+        self._wants_inserts = wants_inserts
+        self._plain_counts: dict[Layout, range] = {}
+        # The hashes of rows and of compressed values that lack the text. Most old rows were new ones before.
+        self._cleared: set[int] = set()
+
+    def rules_out_bytes(self, old: bytes, new: bytes, layout: Layout) -> bool:
+        """Test the rows of a change without splitting them. A row is b"" if there is none."""
+        counts = self._plain_counts.get(layout)
+        if counts is None:
+            counts = self._plain_counts[layout] = self._find_plain_counts(layout)
+        if old and not (column_count(old) in counts and self._lacks_text(old)):
+            return False
+        if not new:
+            return True
+        if column_count(new) not in counts:
+            return False
+        return self._lacks_text(new) if old or self._wants_inserts else True
+
+    def rules_out_values(self, old: Row | None, new: Row | None, layout: Layout) -> bool:
+        """Test the rows after all, once they are split. A value that an update kept is tested once."""
+        counts = self._plain_counts[layout]
+        rows = [row for row in (old, new) if row]
+        if any(len(row.datums) not in counts for row in rows):
+            return False
+        for name, codec in layout.variable_fields:
+            place = layout.fields[name].place
+            datums = [row.datums[place] if place < len(row.datums) else None for row in rows]
+            is_kept = len(datums) == 2 and datums[0] == datums[1]
+            for datum in filter(None, datums[:1] if is_kept else datums):
+                if datum[0] == POINTER_TAG:
+                    if not is_kept:  # The WAL does not have one that was kept.
+                        return False
+                elif self._text.may_be_in(codec, datum):
+                    return False
+                elif is_compressed(datum) and codec and codec.type_name != "bytea":  # That is printed in hex.
+                    self._remember(hash(datum))
+        return True
+
+    def _lacks_text(self, row: bytes) -> bool:
+        if row[FLAGS_AT] & HAS_POINTERS:
+            return False
+        rest = row[NULLS_AT:]  # The header changes while the row stays the same.
+        digest = hash(rest)
+        if digest in self._cleared:
+            return True
+        while found := COMPRESSED_VALUE.search(rest):
+            start = found.start() - 2
+            end = start + (int.from_bytes(rest[start : start + 2], "little") >> 2)
+            if end <= start or hash(rest[start:end]) not in self._cleared:
+                return False
+            rest = rest[:start] + rest[end:]
+        if self._text.may_be_in_row(rest):
+            return False
+        self._remember(digest)
+        return True
+
+    def _remember(self, digest: int) -> None:
+        if len(self._cleared) >= MAX_REMEMBERED:
+            self._cleared.clear()
+        self._cleared.add(digest)
+
+    def _find_plain_counts(self, layout: Layout) -> range:
+        """Return the numbers of columns with which a row stores all that can match, and fits the layout.
+
+        A row with fewer has the defaults of later columns. One with more is a gap.
+        """
+        fewest = 0
+        for name, codec in layout.variable_fields:
+            place, _, default = layout.fields[name]
+            if default is Unread.VALUE or (
+                isinstance(default, bytes) and self._text.may_be_in(codec, default)
+            ):
+                fewest = max(fewest, place + 1)
+        return range(fewest, len(layout.shapes) + 1)
