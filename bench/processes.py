@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -124,6 +124,15 @@ def watched(pids: Sequence[int], interval: float = 0.05) -> Iterator[Watch]:
         yield watch
     finally:
         watch.stop()
+
+
+def cpu_and_peak(run: Callable[[], None], workers: Sequence[int]) -> tuple[float, float]:
+    """Return the CPU time of the commands that `run` starts and of a worker, and the worker's peak in MB."""
+    before, commands = cpu(workers), cpu([os.getpid()])
+    with watched(workers, interval=0.5) as watch:
+        run()
+    spent = cpu(workers).since(before)
+    return spent.own + spent.tools + cpu([os.getpid()]).since(commands).tools, watch.highest.total
 
 
 def _stat(pid: int) -> list[str]:

@@ -1,17 +1,16 @@
 """Measure row histories and the search by table against pg_waldump, and a one-row revert, on pgbench's WAL.
 
-    python -m bench.row_history [--sizes MB ...] [--major N] [--json FILE]
+    python -m bench.row_history [--sizes MB ...] [--major N] [--web [--other CHECKOUT]] [--json FILE]
 
 Each period starts at the base backup. The results are checked against pgbench's own table of transactions.
+With --web, `bench.web_history` measures a web application's WAL instead.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import os
 import subprocess
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,9 +22,10 @@ import bench.disk  # noqa: F401
 from bench.installation import GRANT_PRIVILEGES
 from bench.instance import Instance, job_seconds, running_instance
 from bench.pgbench_wal import SCALE, Mark, write_wal
-from bench.processes import MB, cpu, own_processes, stable_memory, watched
+from bench.processes import MB, cpu_and_peak, own_processes, stable_memory
 from bench.report import Aim, Section, add_json_option, at_most, conclude
 from bench.termination import exit_on_sigterm
+from bench.web_history import measure_web
 from pgbr.postgres.wal.lsn import format_lsn
 from tests import servers
 
@@ -85,7 +85,8 @@ class Trial:
         }
         lines: list[Line] = []
         for way, run in ways.items():
-            seconds, memory = self._measure(run, on_worker=way in (QUIET, HOT, TEXT))
+            workers = own_processes(self.instance.worker) if way in (QUIET, HOT, TEXT) else []
+            seconds, memory = cpu_and_peak(run, workers)
             baseline = lines[0].cpu if lines else seconds
             lines.append(
                 Line(
@@ -110,16 +111,6 @@ class Trial:
         _require(bool(preview["repair"]["result"]["nearby"]["others"]))
         scratch = round(max(samples) / MB)
         return Revert(self.size, round(job_seconds(job), 1), scratch, round(job_seconds(preview), 1))
-
-    def _measure(self, run: Callable[[], None], *, on_worker: bool) -> tuple[float, float]:
-        """Return the CPU time of a command and of any job that it starts, and the worker's peak in MB."""
-        workers = own_processes(self.instance.worker) if on_worker else []
-        before, commands = cpu(workers), cpu([os.getpid()])
-        with watched(workers, interval=0.5) as watch:
-            run()
-        spent = cpu(workers).since(before)
-        seconds = spent.own + spent.tools + cpu([os.getpid()]).since(commands).tools
-        return seconds, watch.highest.total
 
     def _dump(self) -> None:
         span = [f"--start={format_lsn(self.start.lsn)}", f"--end={format_lsn(self.end.lsn)}"]
@@ -184,12 +175,17 @@ def measure(trials: list[Trial], version: str, file: Path | None) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.row_history", description=__doc__)
-    parser.add_argument("--sizes", type=int, nargs="+", default=[500, 5000], help="MB of WAL")
+    parser.add_argument("--sizes", type=int, nargs="+", help="MB of WAL (default: 500 5000, or 350 3500)")
+    parser.add_argument("--web", action="store_true", help="use a web application's workload")
+    parser.add_argument("--other", type=Path, metavar="CHECKOUT", help="with --web, compare with this one")
     parser.add_argument("--major", type=int, default=17, help="PostgreSQL major version (default: 17)")
     add_json_option(parser)
     given = parser.parse_args()
     exit_on_sigterm()
-    server, sizes = servers.private(given.major), sorted(given.sizes)
+    if given.web:
+        measure_web(sorted(given.sizes or [350, 3500]), given.major, given.other, given.json)
+        return
+    server, sizes = servers.private(given.major), sorted(given.sizes or [500, 5000])
     try:
         url, programs = server.create_database("source"), server.cluster.tools.bin
         server.execute(GRANT_PRIVILEGES)

@@ -61,6 +61,13 @@ SUITE = (
     Bench("pgbackrest", "bench.pgbackrest", "pgBackRest", full=(*NINE_ROUNDS, "--size", "5000")),
     Bench("indexing", "bench.indexing", "Counting rows", full=("--transactions", "500000")),
     Bench("row_history", "bench.row_history", "Row history", quick=("--sizes", "500", "1000")),
+    Bench(
+        "web_history",
+        "bench.row_history",
+        "Searching a web application",
+        quick=("--web", "--sizes", "350"),
+        full=("--web",),
+    ),
     Bench("repair", "bench.repair", "Reverting a transaction", full=NINE_ROUNDS),
     Bench(
         "period", "bench.period", "Reverting a period", quick=("--rows", "500000", "1000000", "--rounds", "1")
