@@ -80,6 +80,13 @@ class HistoryChange(BaseModel):
     labels: dict[str, str] = Field(description="By column, the row's name or title, and the matching text.")
 
 
+class HistoryTable(BaseModel):
+    name: str
+    inserted: int
+    updated: int
+    deleted: int
+
+
 class HistoryEntry(BaseModel):
     transaction: str
     time: Time
@@ -89,7 +96,10 @@ class HistoryEntry(BaseModel):
     reverted_by: str | None = Field(description="The ID of the job that has reverted it, wholly or in part.")
     partly_reverted: bool
     summary: str = Field(description="All that it did, if a search matched only some of its rows.")
-    tables: list[str] = Field(description="The tables that it changed, if it has a summary.")
+    tables: list[HistoryTable] = Field(description="All of its rows, if it has a summary.")
+    altered_tables: list[str] = Field(
+        description="Those that it truncated, rewrote, dropped or took a column from."
+    )
 
 
 class HistoryGap(BaseModel):

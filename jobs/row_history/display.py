@@ -7,6 +7,7 @@ from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from os.path import commonprefix
 
+from jobs.pitr.transactions.summary import VERBS
 from jobs.row_history.result import Entry, RowChange
 from pgbr.util.text import format_names, join_names, pluralize
 
@@ -69,7 +70,7 @@ def fold_repeats(entries: Iterable[Entry]) -> list[list[Entry]]:
 def _shape_of(entry: Entry) -> Hashable | None:
     """Return the rows and columns that a transaction updated, and its tables. None keeps it apart."""
     is_listed = len(entry.changes) == sum(entry.counts.values())
-    if entry.by_pgbr or entry.reverted_by or not is_listed:
+    if entry.by_pgbr or entry.reverted_by or entry.altered_tables or not is_listed:
         return None
     updates = set()
     for change in entry.changes:
@@ -77,7 +78,11 @@ def _shape_of(entry: Entry) -> Hashable | None:
             return None
         columns = frozenset([*(change.new or ()), *change.unread])
         updates.add((change.table, tuple(change.key.items()), columns))
-    return frozenset(updates), frozenset(entry.tables)
+    # The counts of routine transactions vary, but one that writes ten times as many rows stands out.
+    sizes = set()
+    for table in entry.tables:
+        sizes.update((table["name"], verb, len(str(table[verb]))) for verb in VERBS if table[verb])
+    return frozenset(updates), frozenset(sizes)
 
 
 def describe_repeats(line: list[Entry]) -> str:

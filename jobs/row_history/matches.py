@@ -60,6 +60,10 @@ class Change:
     def rows(self) -> list[Row]:
         return [row for row in (self.old, self.new) if row]
 
+    @property
+    def moves(self) -> bool:
+        return bool(self.old and self.new and self.old.layout is not self.new.layout)
+
     def datum(self, row: Row, name: str) -> bytes | Unread | None:
         value = row.value(name)
         if isinstance(value, Pointer):
@@ -289,7 +293,7 @@ class Collector:
         if self._replacements.may_miss(xids):
             self.add_fault(xids[0], TOO_MANY_DELETED)
         for change in self._replacements.release(xids):
-            if change.kind in self._query.kinds:
+            if change.kind in self._kinds:
                 self._changes.append(change)
                 self._waiting_bytes += change.size
         self._endings.append((xids, commit))
@@ -382,7 +386,7 @@ class Collector:
         if self._query.columns:
             answer = both(answer, reduce(either, map(change.differs, self._query.columns)))
         if answer is None:
-            self.add_fault(change.xid, UNTESTED)
+            self._listing_of(change).add_fault(change.xid, UNTESTED)
         elif answer:
             self._listing_of(change).add(change, size)
 

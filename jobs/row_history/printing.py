@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import lru_cache
 
-from jobs.pitr.transactions.summary import Transaction, TransactionId
+from jobs.pitr.transactions.summary import Transaction, TransactionId, qualified_name
 from jobs.repair.decoding.decoder import Codec
 from jobs.row_history.display import excerpt
 from jobs.row_history.layouts import Row
@@ -36,19 +36,23 @@ class Printer:
             entry = Entry(
                 str(TransactionId(*commit.id)), commit.time, matches.counts, changes, commit.by_pgbr
             )
-            entries.append(self._with_summary(entry, commit))
+            entries.append(self._with_summary(entry, commit, matches))
         return entries
 
-    def _with_summary(self, entry: Entry, commit: Commit) -> Entry:
+    def _with_summary(self, entry: Entry, commit: Commit, matches: Matches) -> Entry:
         if commit.rows is None:
             return entry
         timeline, _, _ = commit.id
         whole = self._describe(timeline, commit.rows)
-        if whole.rows <= sum(entry.counts.values()):
+        # A move between partitions is one match, but a delete and an insert in the counts.
+        moves = sum(change.moves for change, _ in matches.kept)
+        if whole.rows <= sum(entry.counts.values()) + moves and not whole.altered_tables:
             return entry
         # The scan reports a transaction whose start it missed as a gap, and the entry itself names pgbr.
         summary = replace(whole, is_exact=True, by_pgbr=False).summary
-        return replace(entry, summary=summary, tables=[table.name for table in whole.tables])
+        altered = {qualified_name(each.schema, each.table) for each in whole.altered_tables}
+        tables = whole.as_dict()["tables"]
+        return replace(entry, summary=summary, tables=tables, altered_tables=sorted(altered))
 
     def _decode(self, changes: Iterable[Change]) -> None:
         wanted: dict[Codec, set[bytes]] = defaultdict(set)

@@ -48,7 +48,7 @@ class HistoryQuery:
     @property
     def omits_inserts(self) -> bool:
         """Whether inserted rows are not among the `kinds`, although the user has not ruled them out."""
-        return bool(self.search) and not (self.only or self.named_columns)
+        return bool(self.search) and not (self.only or self.columns)
 
     @property
     def joins_replacements(self) -> bool:

@@ -23,6 +23,8 @@ from jobs.pitr.recovery.server_requirements import missing_features
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
 from jobs.pitr.transactions.naming import Namer
+from jobs.pitr.transactions.search import LostTables
+from jobs.pitr.transactions.summary import Transaction
 from jobs.repair.decoding.catalog import (
     Catalog,
     NoSuchTable,
@@ -53,6 +55,7 @@ from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.wal.heap import HeapReader
+from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.util.text import format_bytes, format_names
 
 APPLICATION_NAME = "pgbr history"
@@ -337,8 +340,14 @@ class _Reader:
 
     def _add_entries(self, collector: Collector) -> None:
         history = self.history
-        namer = self.control.retry_on_outage(partial(Namer, self.server, self.live.catalog.database_oid))
-        printer = Printer(lambda *commit: self.control.retry_on_outage(partial(namer.describe, *commit)))
+        retry = self.control.retry_on_outage
+        namer = retry(partial(Namer, self.server, self.live.catalog.database_oid))
+        lost_tables = retry(partial(LostTables, self.server, history.since, history.until))
+
+        def describe(timeline: int, rows: RowChanges) -> Transaction:
+            return lost_tables.add_to(retry(partial(namer.describe, timeline, rows)))
+
+        printer = Printer(describe)
         history.entries.extend(printer.entries(collector.listing.found))
         found = list(collector.inserted.found)
         history.inserted.extend(printer.entries(found[-MAX_INSERTED_APART:]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import Any
 
 from pgbr.util.text import format_names
 
@@ -34,7 +35,9 @@ class Entry:
 
     `counts` has all of them by kind, even if the limit leaves some out of `changes`. `by_pgbr` says that it
     was a repair or a table restore. `reverted_by` is the ID of a job that has taken it back.
-    If a search matched only some of its rows, `summary` says all that it did, and `tables` names the tables.
+    If a search matched only some of its rows, `summary` says all that it did. `tables` then has the name and
+    the counts of each table, and `altered_tables` those that it truncated, rewrote or dropped, or
+    from which it dropped a column.
     """
 
     transaction: str
@@ -45,7 +48,8 @@ class Entry:
     reverted_by: str | None = None
     partly_reverted: bool = False
     summary: str = ""
-    tables: list[str] = field(default_factory=list)
+    tables: list[dict[str, Any]] = field(default_factory=list)
+    altered_tables: list[str] = field(default_factory=list)
 
     @property
     def is_reverted(self) -> bool:

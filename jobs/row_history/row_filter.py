@@ -38,13 +38,13 @@ class RowFilter:
         counts = self._plain_counts.get(layout)
         if counts is None:
             counts = self._plain_counts[layout] = self._find_plain_counts(layout)
-        if old and not (column_count(old) in counts and self._lacks_text(old)):
+        if old and not (column_count(old) in counts and self._lacks_text(old, is_old=True)):
             return False
         if not new:
             return True
         if column_count(new) not in counts:
             return False
-        return self._lacks_text(new) if old or self._wants_inserts else True
+        return self._lacks_text(new, is_old=False) if old or self._wants_inserts else True
 
     def rules_out_values(self, old: Row | None, new: Row | None, layout: Layout) -> bool:
         """Test the rows after all, once they are split. A value that an update kept is tested once."""
@@ -66,12 +66,13 @@ class RowFilter:
                     self._remember(hash(datum))
         return True
 
-    def _lacks_text(self, row: bytes) -> bool:
+    def _lacks_text(self, row: bytes, *, is_old: bool) -> bool:
         if row[FLAGS_AT] & HAS_POINTERS:
             return False
         rest = row[NULLS_AT:]  # The header changes while the row stays the same.
         digest = hash(rest)
-        if digest in self._cleared:
+        if is_old and digest in self._cleared:
+            self._cleared.remove(digest)  # This version is gone, and a small set is faster.
             return True
         while found := COMPRESSED_VALUE.search(rest):
             start = found.start() - 2
@@ -81,7 +82,8 @@ class RowFilter:
             rest = rest[:start] + rest[end:]
         if self._text.may_be_in_row(rest):
             return False
-        self._remember(digest)
+        if not is_old:
+            self._remember(digest)
         return True
 
     def _remember(self, digest: int) -> None:

@@ -118,7 +118,7 @@ class Listing:
         return [each for run in self.runs for each in reversed(run.transactions)]
 
 
-class _LostTables:
+class LostTables:
     """The tables that a server's transactions dropped or truncated in a period, from its recovery points."""
 
     def __init__(self, server: PitrServer, since: datetime | None, until: datetime | None) -> None:
@@ -160,7 +160,7 @@ def list_transactions(
         notices += crowded_hours(server, query)
     # A stored transaction has the names of its time, even if its tables were dropped since.
     rows = stored_in(server, query).order_by("-time", "-commit_lsn").iterator()
-    stored = map(_LostTables(server, query.since, query.until).add_to, map(Transaction.from_row, rows))
+    stored = map(LostTables(server, query.since, query.until).add_to, map(Transaction.from_row, rows))
     for each in islice(filter(query.matches, stored), query.max_transactions + 1):
         if each.is_exact or each.id not in found:
             found[each.id] = each
@@ -208,7 +208,7 @@ def find_transaction(server: PitrServer, public_id: str, keys: Sequence[str] = (
     Raise `NotFound`, another `ServiceError`, or the errors of `read_commits` if it is not a large one.
     """
     found = _read_transaction(server, TransactionId.parse(public_id), keys)
-    return _LostTables(server, found.time, found.time).add_to(found)
+    return LostTables(server, found.time, found.time).add_to(found)
 
 
 def _read_transaction(server: PitrServer, wanted: TransactionId, keys: Sequence[str]) -> Transaction:
@@ -245,7 +245,7 @@ class _Search:
         self._windows = merged_windows(self._chains)
         self._until = query.until or max([timezone.now(), *(each.end for each in self._windows)])
         self._since = query.since or self._default_start()
-        self._lost_tables = _LostTables(server, self._since, self._until)
+        self._lost_tables = LostTables(server, self._since, self._until)
         self._unnamed: set[str] = set()  # databases
         self._files: set[int] | None = None
         self.query = replace(query, since=self._since)

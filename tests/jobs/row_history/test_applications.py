@@ -28,6 +28,7 @@ CREATE TABLE prices (page_id int PRIMARY KEY, cents int);
 INSERT INTO pages VALUES (1, 'Night_bus_times', 0), (2, 'Night-bus-times', 0), (3, 'Day bus', 0);
 INSERT INTO prices VALUES (1, 250)
 """
+TOUCH = "UPDATE pages SET touched = touched + 1 WHERE id = 1"
 
 
 def search_page(shop, text, **values):
@@ -100,10 +101,9 @@ def test_a_space_matches_an_underscore_in_the_dashboard_and_on_request(repairs, 
 
 def test_repeated_changes_share_a_line_and_a_match_says_what_else_was_changed(repairs, history):
     shop = repairs.start(WIKI)
-    touch = "UPDATE pages SET touched = touched + 1 WHERE id = 1"
-    routine = [shop.commit(touch) for _ in range(3)]
-    mistake = shop.commit(f"UPDATE prices SET cents = 0; {touch}")
-    routine += [shop.commit(touch) for _ in range(3)]
+    routine = [shop.commit(TOUCH) for _ in range(3)]
+    mistake = shop.commit(f"UPDATE prices SET cents = 0; {TOUCH}")
+    routine += [shop.commit(TOUCH) for _ in range(3)]
     whole = "The whole transaction updated 1 row in prices and 1 in pages."
 
     text = history("--search=night_bus").out
@@ -114,7 +114,8 @@ def test_repeated_changes_share_a_line_and_a_match_says_what_else_was_changed(re
     unfolded = history("--search=night_bus", "--verbosity=2").out
     assert len(re.findall(r"Z  (\S+)  updated", unfolded)) == 7
     entries = json.loads(history("--search=night_bus", "--json").out)["history"]["entries"]
-    assert [entry["tables"] for entry in entries if entry["summary"]] == [["public.prices", "public.pages"]]
+    (tables,) = [entry["tables"] for entry in entries if entry["summary"]]
+    assert [(one["name"], one["updated"]) for one in tables] == [("public.prices", 1), ("public.pages", 1)]
 
     page = search_page(shop, "night_bus")
     folded, _, rest = page.partition('<details class="repeats">')[2].partition("</ol></details>")
@@ -153,3 +154,55 @@ def test_an_older_transaction_is_a_gap_only_if_it_may_be_in_this_database(repair
         assert "incomplete" not in history("--search=bus").out
         here.commit()
         assert "A transaction began before" in history("--search=bus").out
+
+
+def test_a_search_with_a_filter_lists_inserted_rows_or_says_that_it_does_not(repairs, history):
+    shop = repairs.start(WIKI)
+    mistake = shop.commit("INSERT INTO revisions VALUES (1, 1, 'Buy spam')")
+
+    page = search_page(shop, "spam", table="revisions", where="page_id=1")
+    text = history("--search=spam", "--table=revisions", "--where=page_id=1").out
+
+    assert str(mistake) in page
+    assert "Inserted rows were left out" in text
+
+
+def test_a_move_between_partitions_is_not_summarized_as_a_delete(repairs, history):
+    shop = repairs.start("""
+        CREATE TABLE tickets (id int, state text, title text) PARTITION BY LIST (state);
+        CREATE TABLE open_tickets PARTITION OF tickets FOR VALUES IN ('open');
+        CREATE TABLE other_tickets PARTITION OF tickets DEFAULT;
+        INSERT INTO tickets VALUES (1, 'open', 'Broken printer')""")
+    shop.commit("UPDATE tickets SET state = 'closed'")
+
+    (entry,) = json.loads(history("--search=printer", "--json").out)["history"]["entries"]
+
+    assert (entry["counts"], entry["summary"]) == ({"updated": 1}, "")
+
+
+@pytest.mark.parametrize(
+    ("statement", "word"),
+    [
+        ("ALTER TABLE prices DROP COLUMN cents", "dropped"),
+        ("UPDATE pages SET touched = 1 WHERE id = 3; TRUNCATE prices", "truncated"),
+    ],
+)
+def test_the_whole_transaction_includes_a_dropped_column_and_a_truncation(repairs, history, statement, word):
+    shop = repairs.start(WIKI)
+    shop.commit(f"{TOUCH}; {statement}")
+
+    text = history("--search=night_bus").out
+
+    assert word in text, text
+
+
+def test_a_mass_delete_is_not_folded_among_routine_inserts(repairs, history):
+    shop = repairs.start(f"{WIKI}; INSERT INTO revisions (body) SELECT 'x' FROM generate_series(1, 5000)")
+    routine = f"{TOUCH}; INSERT INTO revisions (body) VALUES ('x')"
+    shop.commit(routine)
+    mistake = shop.commit(f"{TOUCH}; DELETE FROM revisions")
+    shop.commit(routine)
+
+    text = history("--search=night_bus").out
+
+    assert f"{mistake}  updated" in text, text

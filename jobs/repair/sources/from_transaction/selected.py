@@ -20,7 +20,7 @@ from jobs.pitr.windows import plan_commit
 from jobs.repair.engine.model.changes import Side
 from jobs.repair.sources.from_transaction import refusals
 from jobs.repair.sources.from_transaction.steps import Steps, first_commits
-from jobs.repair.sources.from_transaction.unselected import UnselectedRows
+from jobs.repair.sources.from_transaction.unselected import MIN_MARGIN, UnselectedRows
 from jobs.repair.sources.from_transaction.wal import Commit, TransactionWal
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -106,7 +106,7 @@ def read_selected(
         (folder / "commits").open("w", encoding="ascii") as commits_file,
     ):
         reader = _SetReader(TransactionWal(routes["new"], folder, control), ids, steps_file, commits_file)
-        commits = reader.read()
+        commits = reader.read(first)
     commit_lsns: dict[int, int] = {}
     for commit in commits:
         commit_lsns |= dict.fromkeys(commit.xids, commit.stop.lsn)
@@ -149,10 +149,11 @@ class _SetReader:
         self._missing = {(one.commit_lsn, one.xid): one for one in ids[:-1]}
         self._found: list[Commit] = []
 
-    def read(self) -> list[Commit]:
+    def read(self, first: Commit) -> list[Commit]:
         """Return the selected commits in order, or raise `JobFailed` if the WAL lacks one."""
         last = self._wal.read_commit(self._ids[-1])
-        self._wal.read(self._ids, self._read_batch)
+        # An unselected transaction may have begun before the first commit, and its rows must precede its own.
+        self._wal.read(self._ids, self._read_batch, first.time - MIN_MARGIN)
         if self._missing:
             raise JobFailed(
                 f"The WAL that leads to {last.transaction} has no commit of the transaction "

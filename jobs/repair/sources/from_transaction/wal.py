@@ -77,20 +77,24 @@ class TransactionWal:
         stop = Stop(transaction.commit_lsn, end_lsn, ending.time)
         return Commit(transaction, stop, ending.time, frozenset(ending.xids), bool(ending.removed_files))
 
-    def read(self, ids: Sequence[TransactionId], on_batch: Callable[[Batch], None]) -> None:
+    def read(
+        self, ids: Sequence[TransactionId], on_batch: Callable[[Batch], None], since: datetime | None = None
+    ) -> None:
         """Pass each record from the start of the transactions until their last commit to `on_batch`, once.
 
-        The WAL from the segment with the first commit on is in order. For several transactions, that includes
-        the segment before. Earlier segments follow, the latest first. Raise `StartNotStored`, `PgToolsError`
-        or the errors of `Route.fetch`.
+        The WAL is in order from the segment with the first commit on, or from the one before `since`.
+        Earlier segments follow, the latest first. Raise `StartNotStored`, `PgToolsError` or the errors of
+        `Route.fetch`.
         """
         oldest = ids[0].xid
         for transaction in ids:
             if precedes(transaction.xid, oldest):
                 oldest = transaction.xid
-        starts = list(self.route.segments(0, ids[0].commit_lsn))
-        if len(ids) > 1 and len(starts) > 1:
-            starts.pop()
+        ordered_lsn = ids[0].commit_lsn
+        for file in self.route.plan.files:
+            if since and file.last_commit_at and file.last_commit_at >= since:
+                ordered_lsn = min(ordered_lsn, file.start_lsn - self.route.segment_bytes)
+        starts = list(self.route.segments(0, max(ordered_lsn, min(self.route.segments(0)))))
         end_lsn = ids[-1].commit_lsn
         for start in reversed(starts):
             has_start = False
