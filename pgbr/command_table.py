@@ -56,7 +56,7 @@ EVERYDAY = (
         "row_history",
         "Show how rows changed, and in which transactions",
         "shop --table orders --where id=47",
-        "--table --where --where-new --column --only --since --until --ids",
+        "--search --table --where --where-new --column --only --since --until --ids",
         waits=True,
     ),
     Entry(

@@ -38,7 +38,7 @@ def format_provisional(result: StoredHistory) -> Iterator[str]:
     if result.revertible:
         yield f"To preview a revert of one of these now, run `{_preview_command(result, 'ID')}`."
     found = pluralize(len(history.entries), "transaction")
-    yield f"Found {found} so far. The job continues, and its final result lists the whole period."
+    yield f"Found {found} so far. The job continues, and its result for the whole period follows."
     yield ""
 
 
@@ -68,8 +68,10 @@ def format_coverage(result: StoredHistory) -> Iterator[str]:
     table = printable(history.table)
     if history.entries:
         yield f"Found {pluralize(len(history.entries), 'transaction')} in {table} {period}."
+        yield from result.advice
     else:
         yield f"Found no matching change in {table} {period}."
+        yield from result.advice
         if result.query.search:
             yield "The text is not a pattern, and quotes are part of it. Try one word."
         else:
@@ -84,7 +86,7 @@ def format_coverage(result: StoredHistory) -> Iterator[str]:
         if gap.point:
             when += f", recovery point {gap.point}"
         yield f"  {when}: {printable(str(gap))}"
-    for note in result.notes:
+    for note in history.notes:
         yield f"note: {printable(note)}"
 
 

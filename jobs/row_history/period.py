@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from django.utils import timezone
@@ -15,9 +15,6 @@ from jobs.row_history.query import HistoryQuery
 from jobs.row_history.result import Gap
 
 DEFAULT_PERIOD = timedelta(days=1)
-# A provisional pass reads this share of a stretch's WAL, which is half an hour of an even day.
-NEWEST_SHARE = 0.02
-MIN_PROVISIONAL_BYTES = 128 * 2**20  # The final result for less WAL takes only seconds.
 TICK = timedelta(microseconds=1)  # Commit times have this precision.
 NO_WINDOW = "This is outside the recovery window, so its WAL cannot be read."
 NOT_STORED = "Streaming has not stored this WAL."
@@ -41,18 +38,6 @@ class Stretch:
     def end_lsn(self) -> int:
         last = self.files[-1]
         return min(last.records_end_lsn, dict(self.chain.ancestors).get(last.timeline, last.records_end_lsn))
-
-    def newest_part(self) -> Stretch | None:
-        """Return the end of the stretch for a provisional pass, or None if that would save no time."""
-        size = self.end_lsn - self.first_lsn
-        if size < MIN_PROVISIONAL_BYTES:
-            return None
-        files = []
-        for file in reversed(self.files):
-            files.append(file)
-            if file.first_commit_at and self.end_lsn - file.start_lsn >= size * NEWEST_SHARE:
-                return replace(self, since=max(self.since, file.first_commit_at), files=files[::-1])
-        return None
 
     def timeline_at(self, lsn: int) -> int:
         for timeline, switch in self.chain.ancestors:

@@ -45,6 +45,7 @@ from jobs.row_history.matches import MAX_INSERTED_APART, MAX_TRANSACTIONS, Colle
 from jobs.row_history.matching import RowTest, Spelling, with_column_names
 from jobs.row_history.period import Period, Stretch, plan_period
 from jobs.row_history.printing import Printer
+from jobs.row_history.provisional import provisional_start
 from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Gap, History
 from jobs.row_history.scan import Scan
@@ -59,8 +60,6 @@ from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.util.text import format_bytes, format_names
 
 APPLICATION_NAME = "pgbr history"
-# A provisional pass starts at a checkpoint. It is skipped if it would then read more of the WAL than this.
-MAX_PROVISIONAL_SHARE = 0.25
 
 
 @dataclass(frozen=True)
@@ -237,6 +236,7 @@ class _Reader:
             first_lsn = stretch.plan.base.end_lsn if is_private else stretch.first_lsn
             self.progress.begin("reading WAL")
             start = find_start(route, first_lsn, self.folder, self.control)
+            self.progress.total = max(stretch.end_lsn - start, 0)
             self._scan(stretch, start, route, follow(), decoder)
         self._add_limits(stretch, tables)
         self.history.notes.extend(route.warnings)
@@ -250,17 +250,17 @@ class _Reader:
         on_provisional: Callable[[History], object],
     ) -> None:
         """Report the history of a stretch's end. The final pass reads that again, and uses none of this."""
-        newest = stretch.newest_part()
-        if newest is None:
-            return
         self.progress.begin("reading WAL")
-        start = find_start(route, newest.first_lsn, self.folder, self.control)
-        if stretch.end_lsn - start > (stretch.end_lsn - stretch.first_lsn) * MAX_PROVISIONAL_SHARE:
+        start = provisional_start(
+            stretch, partial(find_start, route, folder=self.folder, control=self.control)
+        )
+        if start is None:
             return
-        history = History(self.history.table, newest.since, newest.until, [], [], [])
-        replace(self, history=history, spelling=Spelling())._scan(newest, start, route, follow(), decoder)
-        gaps = limits.fold_gaps([*history.gaps, *limits.unlisted_rows(history.entries)])
-        on_provisional(replace(history, gaps=gaps))
+        history = History(self.history.table, stretch.since, stretch.until, [], [], [])
+        reader = replace(self, history=history, spelling=Spelling())
+        if first_commit_at := reader._scan(stretch, start, route, follow(), decoder).first_commit_at:
+            gaps = limits.fold_gaps([*history.gaps, *limits.unlisted_rows(history.entries)])
+            on_provisional(replace(history, since=max(stretch.since, first_commit_at), gaps=gaps))
 
     def _add_limits(self, stretch: Stretch, tables: list[tuple[Table, Table]]) -> None:
         find_drops = partial(limits.drops_since, self.server, self.live.catalog, stretch.since)
@@ -315,14 +315,13 @@ class _Reader:
 
     def _scan(
         self, stretch: Stretch, start: int, route: Route, followers: list[Follower], decoder: Decoder
-    ) -> None:
+    ) -> Scan:
         """Read the WAL from the redo point `start` to the end of a stretch."""
         history = self.history
         major = self.server.major or 0
         collector = self._collector(decoder)
         for follower in followers:
             follower.start_at(start)
-        self.progress.total = max(stretch.end_lsn - start, 0)
         with (
             HeapReader(self.folder, major) as heap,
             closing(read_route(route, start, stretch.end_lsn, self.folder, self.control)) as batches,
@@ -337,6 +336,7 @@ class _Reader:
         if collector.listing.cut_at:
             history.gaps.append(Gap(stretch.since, collector.listing.cut_at, limits.TOO_MANY))
         self._add_entries(collector)
+        return scan
 
     def _add_entries(self, collector: Collector) -> None:
         history = self.history

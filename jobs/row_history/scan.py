@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from datetime import datetime
 
 from jobs.pitr.transactions.naming import user_changes
 from jobs.pitr.transactions.summary import TransactionId
@@ -61,6 +62,7 @@ class Scan:
         databases: Mapping[int, int],
     ) -> None:
         """`databases` has the OID of the database of some transactions that began before the scan."""
+        self.first_commit_at: datetime | None = None
         self._stretch = stretch
         self._followers = followers
         self._heap = heap
@@ -87,6 +89,8 @@ class Scan:
         files = self._files
         writers = self._writers
         without_match = set()
+        if self.first_commit_at is None:
+            self._note_first_commit(batch)
         if self._has_older:
             self._note_databases(batch)
         with parsing(batch):
@@ -126,6 +130,14 @@ class Scan:
             if follower.may_lack_partition():
                 self._add_gap(Gap(*period, DETACHED_LATER), follower)
         return self._gaps
+
+    def _note_first_commit(self, batch: Batch) -> None:
+        with parsing(batch):
+            for _, start, length, xid, kind, _ in batch.records:
+                if kind in records.COMMITS:
+                    record = batch.data[start : start + length]
+                    self.first_commit_at = records.read_ending(record, xid, kind, self._major).time
+                    return
 
     def _note_databases(self, batch: Batch) -> None:
         """A transaction writes to only one database, so one record shows which an older one is in."""

@@ -51,17 +51,18 @@ class StoredHistory:
         return [entry.transaction for entry in entries if not (entry.by_pgbr or entry.is_reverted)]
 
     @property
-    def notes(self) -> list[str]:
-        """The notes for the command and the API. They name the options that the dashboard always uses."""
-        query, notes = self.query, list(self.history.notes)
+    def advice(self) -> list[str]:
+        """Sentences for the command and the API, with the options that the dashboard always uses."""
+        query, advice = self.query, []
         if query.omits_inserts:
-            notes.append(OMITTED_INSERTS)
+            advice.append(OMITTED_INSERTS)
         if " " in query.search and not (query.match_underscores or self.history.entries):
-            notes.append(EXACT_SPACES)
-        return notes
+            advice.append(EXACT_SPACES)
+        return advice
 
     def as_dict(self) -> dict[str, Any]:
-        return _as_dict(self.history) | {"notes": self.notes, "expires_at": iso_time(self.expires_at)}
+        notes = [*self.history.notes, *self.advice]
+        return _as_dict(self.history) | {"notes": notes, "expires_at": iso_time(self.expires_at)}
 
 
 def require_rights(database: Database, by: User) -> None:

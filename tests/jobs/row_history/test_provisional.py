@@ -12,8 +12,9 @@ from django.utils import timezone
 
 from dashboard.pages.repair.detail import LIVE_HEADER
 from jobs.models import RepairChunk, RestoreJob
+from jobs.pitr.recovery.replay import Progress
 from jobs.requests.row_history import read_query
-from jobs.row_history import period, reader, stored
+from jobs.row_history import provisional, stored
 from jobs.row_history.enqueue import HistoryOrder, enqueue_history
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call
@@ -35,10 +36,7 @@ def two_mistakes(shop):
         shop.run("SELECT pg_logical_emit_message(true, 'test', '')")
         shop.admin("SELECT pg_switch_wal()")
     shop.admin("CHECKPOINT")
-    shop.store()
-    shop.admin("SELECT pg_switch_wal()")
     late = shop.commit("UPDATE users SET name = 'wrong late' WHERE id = 2")
-    shop.admin("SELECT pg_switch_wal()")
     shop.store()
     mark_caught_up(shop.server)
     return str(early), str(late)
@@ -47,23 +45,22 @@ def two_mistakes(shop):
 @contextmanager
 def paused_search(shop, monkeypatch, when_queued=str, **query):
     """Yield a job, and let it continue after its provisional pass only when the block ends."""
-    release, find_start, starts = threading.Event(), reader.find_start, []
+    release, begin, phases = threading.Event(), Progress.begin, []
 
-    def pause_before_the_final_pass(*arguments):
-        starts.append(arguments)
-        if len(starts) == 2:
+    def pause_before_the_final_pass(progress, *arguments):
+        begin(progress, *arguments)
+        phases.append(progress.phase)
+        if phases[-1] == "reading WAL" and phases.count("reading WAL") == 2:
             release.wait(120)
-        return find_start(*arguments)
 
-    monkeypatch.setattr(period, "MIN_PROVISIONAL_BYTES", 0)
-    monkeypatch.setattr(reader, "MAX_PROVISIONAL_SHARE", 1)
-    monkeypatch.setattr(reader, "find_start", pause_before_the_final_pass)
+    monkeypatch.setattr(provisional, "MIN_BYTES", 0)
+    monkeypatch.setattr(Progress, "begin", pause_before_the_final_pass)
     order = HistoryOrder(shop.server, shop.database, read_query(**query))
     job_id = enqueue_history(order, (), by=shop.user)
     when_queued(RestoreJob.objects.get(id=job_id))
     _, thread = start_queued()
     try:
-        until(lambda: len(starts) == 2, "the provisional pass has ended")
+        until(lambda: phases.count("reading WAL") == 2, "the provisional pass has ended")
         yield RestoreJob.objects.get(id=job_id)
     finally:
         release.set()
