@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pgbr.postgres.wal.records import SHORT_DATA, split_record
 from pgbr.postgres.wal.replication import EPOCH
-from pgbr.postgres.wal.walker import file_key
+from pgbr.postgres.wal.walker import Batch, file_key
 
 # The kinds of `pgbr.postgres.wal.walker.Header`.
 SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT = 0x0000, 0x0010
@@ -94,6 +94,19 @@ def is_plain(data: bytes, start: int, kind: int) -> bool:
     return not kind & HAS_DETAILS or (
         data[start + 24] == SHORT_DATA and data.startswith(ONLY_DATABASE, start + 34)
     )
+
+
+def plain_endings(batch: Batch) -> tuple[set[int], tuple[datetime, datetime] | None]:
+    """Return quickly the IDs of most of a batch's plain endings, and their first and last time, if any."""
+    data = batch.data
+    xids, times = set(), []
+    for _, start, _, xid, kind, _ in batch.records:
+        if kind in ENDINGS and data[start + 24] == SHORT_DATA and is_plain(data, start, kind):
+            xids.add(xid)
+            times += TIME.unpack_from(data, start + 26)
+    if not times:
+        return xids, None
+    return xids, (EPOCH + MICROSECOND * min(times), EPOCH + MICROSECOND * max(times))
 
 
 def read_checkpoint(record: bytes, major: int) -> Checkpoint:

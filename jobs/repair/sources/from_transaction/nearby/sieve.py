@@ -28,6 +28,7 @@ class Sieve:
     _open: set[int] = field(default_factory=set)
 
     def apply(self, batch: Batch) -> Batch:
+        batch = self._without_distant(batch)
         last_files = {}
         concerned = set()
         endings = []
@@ -45,6 +46,19 @@ class Sieve:
         for _, ending in endings:
             self._open.difference_update(ending.xids)
         return Batch(batch.data, [header for header in batch.records if header[3] not in skipped])
+
+    def _without_distant(self, batch: Batch) -> Batch:
+        """Leave out all plain transactions if none of them is within the margin, as in most batches."""
+        with parsing(batch):
+            xids, period = records.plain_endings(batch)
+        if period is None:
+            return batch
+        first, last = period
+        half = (last - first) / 2
+        if self.distance(first + half) <= self.margin + half:
+            return batch
+        xids -= self._open
+        return Batch(batch.data, [header for header in batch.records if header[3] not in xids])
 
     def _unwanted(
         self, endings: list[tuple[int, records.Ending]], last_files: dict[int, int], concerned: set[int]
