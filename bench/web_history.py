@@ -107,8 +107,8 @@ class Trial:
 
     def _wait_for_worker(self) -> None:
         """Run a job that has almost no WAL to read, so that all of the worker's processes exist."""
-        end = self.day.until.isoformat()
-        self.instance.run("row_history", "source", "--table=quiet_1", "--since", end, "--wait")
+        start = self.day.since.isoformat()
+        self.instance.run("row_history", "source", "--table=quiet_1", f"--until={start}", "--wait")
 
     def _dump(self) -> None:
         span = [f"--start={format_lsn(self.day.start_lsn)}", f"--end={format_lsn(self.day.end_lsn)}"]
