@@ -9,7 +9,7 @@ import re
 
 from jobs.row_history.layouts import Layout, Row, Unread
 from jobs.row_history.text_search import TextTest
-from pgbr.postgres.wal.rows import FLAGS_AT, HAS_POINTERS, NULLS_AT, POINTER_TAG, column_count, is_compressed
+from pgbr.postgres.wal.rows import FLAGS_AT, HAS_POINTERS, NULLS_AT, POINTER_TAG, is_compressed
 
 # No flag of a row says that it has a compressed value. This matches the two headers of one: its stored size,
 # which is below 8 kB and ends with the bits 10, and its plain size, which is not 0 and is below 4 MB. Some
@@ -20,7 +20,8 @@ COMPRESSED_VALUE = re.compile(
 )
 
 
-MAX_REMEMBERED = 500_000  # hashes of all tables, which take about 50 MB
+MAX_REMEMBERED = 500_000  # hashes in one set, which take about 50 MB
+COUNT_AT, MAX_COUNT = 0, 255  # A row's first byte is its number of columns, unless it has more.
 
 
 class RowFilter:
@@ -32,19 +33,35 @@ class RowFilter:
         self._plain_counts: dict[Layout, range] = {}
         # The hashes of rows and of compressed values that lack the text. Most old rows were new ones before.
         self._cleared: set[int] = set()
+        self._cleared_values: set[int] = set()
 
     def rules_out_bytes(self, old: bytes, new: bytes, layout: Layout) -> bool:
         """Test the rows of a change without splitting them. A row is b"" if there is none."""
         counts = self._plain_counts.get(layout)
         if counts is None:
             counts = self._plain_counts[layout] = self._find_plain_counts(layout)
-        if old and not (column_count(old) in counts and self._lacks_text(old, is_old=True)):
-            return False
+        if old:
+            if old[COUNT_AT] not in counts or old[FLAGS_AT] & HAS_POINTERS:
+                return False
+            data = old[NULLS_AT:]  # The header changes while the row stays the same.
+            try:
+                self._cleared.remove(hash(data))  # This version is gone, and a small set is faster.
+            except KeyError:
+                if self._may_have_text(data):
+                    return False
         if not new:
             return True
-        if column_count(new) not in counts:
+        if new[COUNT_AT] not in counts:
             return False
-        return self._lacks_text(new, is_old=False) if old or self._wants_inserts else True
+        if not (old or self._wants_inserts):
+            return True
+        data = new[NULLS_AT:]
+        if new[FLAGS_AT] & HAS_POINTERS or self._may_have_text(data):
+            return False
+        if len(self._cleared) >= MAX_REMEMBERED:
+            self._cleared.clear()
+        self._cleared.add(hash(data))
+        return True
 
     def rules_out_values(self, old: Row | None, new: Row | None, layout: Layout) -> bool:
         """Test the rows after all, once they are split. A value that an update kept is tested once."""
@@ -63,39 +80,28 @@ class RowFilter:
                 elif self._text.may_be_in(codec, datum):
                     return False
                 elif is_compressed(datum) and codec and codec.type_name != "bytea":  # That is printed in hex.
-                    self._remember(hash(datum))
+                    if len(self._cleared_values) >= MAX_REMEMBERED:
+                        self._cleared_values.clear()
+                    self._cleared_values.add(hash(datum))
         return True
 
-    def _lacks_text(self, row: bytes, *, is_old: bool) -> bool:
-        if row[FLAGS_AT] & HAS_POINTERS:
-            return False
-        rest = row[NULLS_AT:]  # The header changes while the row stays the same.
-        digest = hash(rest)
-        if is_old and digest in self._cleared:
-            self._cleared.remove(digest)  # This version is gone, and a small set is faster.
-            return True
-        while found := COMPRESSED_VALUE.search(rest):
+    def _may_have_text(self, data: bytes) -> bool:
+        """Test a row's bytes, without the compressed values that are known to lack the text."""
+        while found := COMPRESSED_VALUE.search(data):
             start = found.start() - 2
-            end = start + (int.from_bytes(rest[start : start + 2], "little") >> 2)
-            if end <= start or hash(rest[start:end]) not in self._cleared:
-                return False
-            rest = rest[:start] + rest[end:]
-        if self._text.may_be_in_row(rest):
-            return False
-        if not is_old:
-            self._remember(digest)
-        return True
-
-    def _remember(self, digest: int) -> None:
-        if len(self._cleared) >= MAX_REMEMBERED:
-            self._cleared.clear()
-        self._cleared.add(digest)
+            end = start + (data[start] >> 2 | data[start + 1] << 6)
+            if end <= start or hash(data[start:end]) not in self._cleared_values:
+                return True
+            data = data[:start] + data[end:]
+        return self._text.may_be_in_row(data)
 
     def _find_plain_counts(self, layout: Layout) -> range:
         """Return the numbers of columns with which a row stores all that can match, and fits the layout.
 
         A row with fewer has the defaults of later columns. One with more is a gap.
         """
+        if len(layout.shapes) >= MAX_COUNT:
+            return range(0)
         fewest = 0
         for name, codec in layout.variable_fields:
             place, _, default = layout.fields[name]

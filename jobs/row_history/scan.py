@@ -17,14 +17,7 @@ from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
 from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal.commits import CommitReader
-from pgbr.postgres.wal.heap import (
-    BLOCK_FLAGS_AT,
-    MAY_HAVE_IMAGE,
-    OTHER_KINDS,
-    WRITE_KINDS,
-    Change,
-    HeapReader,
-)
+from pgbr.postgres.wal.heap import WRITE_KINDS, Change, HeapReader
 from pgbr.postgres.wal.row_counts import precedes
 from pgbr.postgres.wal.rows import WrongLayout, split_row
 from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
@@ -96,10 +89,7 @@ class Scan:
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
                 if kind not in CONTROL_KINDS:
-                    # Locks and prunings matter only for their images, and are a third of a table's records.
-                    if file in files and (
-                        kind not in OTHER_KINDS or data[start + BLOCK_FLAGS_AT] & MAY_HAVE_IMAGE
-                    ):
+                    if file in files:
                         for change in self._heap.read(lsn, kind, file, data[start : start + length]):
                             self._add(lsn, xid, file, change)
                 elif kind not in records.ENDINGS:

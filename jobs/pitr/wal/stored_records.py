@@ -9,6 +9,7 @@ from pathlib import Path
 from jobs.models.pitr import PitrServer, WalFile
 from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.runtime.control import JobControl
+from pgbr.postgres.wal.heap import UNNEEDED_KINDS
 from pgbr.postgres.wal.lsn import segment_name, segment_start
 from pgbr.postgres.wal.records import PAGE_BYTES
 from pgbr.postgres.wal.walker import Batch, Walker, damaged
@@ -22,7 +23,7 @@ Fetch = Callable[[list[WalFile], Path], object]
 def read_records(
     server: PitrServer, files: Iterable[WalFile], span: range, fetch: Fetch, folder: Path, control: JobControl
 ) -> Generator[Batch, None, None]:
-    """Yield the records within a span of LSNs, in batches that are not empty.
+    """Yield the records within a span of LSNs, in batches that are not empty, without most unneeded ones.
 
     `files` are those of one line of timelines, and `fetch` assembles some of them in a directory. Raise its
     errors, `UnreadableWal` or `Stopped`.
@@ -35,7 +36,8 @@ def read_records(
     for start in starts:
         if start not in segments:
             raise damaged(start, "a segment is missing")
-    walker, count = Walker(span.start, size, server.major or 0), max(DOWNLOAD_BYTES // size, 1)
+    walker = Walker(span.start, size, server.major or 0, UNNEEDED_KINDS)
+    count = max(DOWNLOAD_BYTES // size, 1)
     for first in range(0, len(starts), count):
         group = starts[first : first + count]
         with tempfile.TemporaryDirectory(dir=folder) as downloads:

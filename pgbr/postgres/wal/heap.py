@@ -13,7 +13,7 @@ from typing import NamedTuple, Self
 from pgbr.postgres.wal.control_records import CHECKPOINTS, read_checkpoint
 from pgbr.postgres.wal.heap_pages import Page, PageStore
 from pgbr.postgres.wal.lsn import format_lsn
-from pgbr.postgres.wal.records import HAS_IMAGE, PAGE_BYTES, Block, split_record, written_row
+from pgbr.postgres.wal.records import FORK, MAY_HAVE_IMAGE, PAGE_BYTES, Block, split_record, written_row
 from pgbr.postgres.wal.rows import HEADER_SIZE_AT, OMITTED_BYTES
 from pgbr.postgres.wal.waldump import UnreadableWal
 from pgbr.postgres.wal.walker import Batch, parsing
@@ -28,10 +28,10 @@ WRITE_KINDS = WRITES | {action | NEW_PAGE for action in (INSERT, UPDATE, HOT_UPD
 # and REWRITE, three kinds of pruning, VISIBLE, LOCK_UPDATED and NEW_CID of Heap2.
 OTHER_KINDS = frozenset({0x0A30, 0x0A60, 0x0A70, 0x0900, 0x0910, 0x0920, 0x0930, 0x0940, 0x0960, 0x0970})
 UNKNOWN_KINDS = frozenset(range(0x0900, 0x0B00, 0x10)) - WRITE_KINDS - OTHER_KINDS
+# These are half of all records: those above, and those of B-tree indexes. A walker can leave them out.
+UNNEEDED_KINDS = OTHER_KINDS | frozenset(range(0x0B00, 0x0C00, 0x10))
 BLOCK_FLAGS_AT = 25
-FORK, WILL_INIT = 0x0F, 0x40  # in a block's flags
-# Most locks and prunings have neither flag in their first block, which is not always the table's page.
-MAY_HAVE_IMAGE = HAS_IMAGE | FORK
+WILL_INIT = 0x40  # in a block's flags
 # INSERT ... ON CONFLICT inserts speculatively, and then confirms or "super-deletes" the row. Only the
 # confirmation counts, because the position of a super-deleted row can be reused at once.
 IS_SPECULATIVE, IS_SUPER_DELETE, IS_MOVE = 0x04, 0x08, 0x10

@@ -24,6 +24,9 @@ ALIGNMENT = 8
 TIMELINE = 1
 
 HAS_IMAGE, SAME_RELATION = 0x10, 0x80
+FORK = 0x0F  # It is 0 for a table's or an index's own pages.
+# A record with neither flag in its first block has no image of a table's page, which is not always first.
+MAY_HAVE_IMAGE = HAS_IMAGE | FORK
 HAS_HOLE = 0x01
 # The sizes of the headers that follow the block references: transaction, origin, long and short data.
 TRAILING_HEADERS = {252: 5, 253: 3, 254: 5, 255: 2}

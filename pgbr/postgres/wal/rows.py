@@ -42,15 +42,11 @@ def data_of(row: bytes) -> bytes:
     return row[row[HEADER_SIZE_AT] - OMITTED_BYTES :]
 
 
-def column_count(row: bytes) -> int:
-    return row[0] | (row[1] & 0x07) << 8
-
-
 def split_row(row: bytes, shapes: Sequence[Shape]) -> list[bytes | None]:
     """Return a row's datums, with None for NULL. It lacks any columns added after it was written."""
     datums: list[bytes | None] = []
     try:
-        count, has_nulls = column_count(row), row[FLAGS_AT] & HAS_NULLS
+        count, has_nulls = row[0] | (row[1] & 0x07) << 8, row[FLAGS_AT] & HAS_NULLS
         data, position = data_of(row), 0
         for number in range(count):
             if has_nulls and not row[NULLS_AT + number // 8] >> number % 8 & 1:

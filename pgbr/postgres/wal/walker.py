@@ -7,13 +7,14 @@ not compute the records' checksums: pg_waldump did when they were stored, and th
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from pgbr.postgres.wal.lsn import format_lsn, segment_start
 from pgbr.postgres.wal.records import (
     HAS_IMAGE,
+    MAY_HAVE_IMAGE,
     PAGE_BYTES,
     PAGE_HEADER_BYTES,
     RECORD_HEADER_BYTES,
@@ -78,9 +79,13 @@ def parsing(batch: Batch) -> Iterator[None]:
 
 
 class Walker:
-    """Splits consecutive pieces of WAL into records, from the first that starts at or after `start_lsn`."""
+    """Splits consecutive pieces of WAL into records, from the first that starts at or after `start_lsn`.
 
-    def __init__(self, start_lsn: int, segment_bytes: int, major: int) -> None:
+    It leaves out most records of the `unneeded` kinds, but none that may have the image of a page.
+    """
+
+    def __init__(self, start_lsn: int, segment_bytes: int, major: int, unneeded: Container[int] = ()) -> None:
+        self._unneeded = unneeded
         self._start_lsn, self._segment_bytes, self._major = start_lsn, segment_bytes, major
         # After a crash, a page with this flag abandons the record that should have continued on it.
         self._abandons = 0x04 if major >= 19 else 0x08
@@ -130,7 +135,7 @@ class Walker:
 
     def _walk(self, data: bytes, pages: list[_Page], records: list[Header]) -> int:
         """Add the records that start on the pages. Return the first position that has none, or 0."""
-        unpack, add = HEADER.unpack_from, records.append
+        unpack, add, unneeded = HEADER.unpack_from, records.append, self._unneeded
         for lsn, start, end, page_flags, remaining in pages:
             if remaining != self._remaining and self._remaining is not None:
                 if remaining or not page_flags & self._abandons:
@@ -142,11 +147,14 @@ class Walker:
                 if length < RECORD_HEADER_BYTES:
                     self._remaining = 0
                     return position + shift
+                record_end = position + length
+                # The next page checks a record that continues there, so that one is always kept.
+                if kind in unneeded and not block_flags & MAY_HAVE_IMAGE and record_end <= end:
+                    continue
                 if block_flags & HAS_IMAGE:
                     skipped = image_header_bytes(data[position + IMAGE_INFO_AT], self._major)
                     (file,) = FILE.unpack_from(data, position + FILE_AT + skipped)
                 add((position + shift, position, length, xid, kind & 0xFFF0, file))
-                record_end = position + length
             self._remaining = max(record_end - end, 0)
         return 0
 
