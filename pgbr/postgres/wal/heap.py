@@ -13,7 +13,17 @@ from typing import NamedTuple, Self
 from pgbr.postgres.wal.control_records import CHECKPOINTS, read_checkpoint
 from pgbr.postgres.wal.heap_pages import Page, PageStore
 from pgbr.postgres.wal.lsn import format_lsn
-from pgbr.postgres.wal.records import FORK, MAY_HAVE_IMAGE, PAGE_BYTES, Block, split_record, written_row
+from pgbr.postgres.wal.records import (
+    FORK,
+    HAS_IMAGE,
+    MAY_HAVE_IMAGE,
+    ONE_BLOCK,
+    PAGE_BYTES,
+    SHORT_DATA,
+    Block,
+    split_record,
+    written_row,
+)
 from pgbr.postgres.wal.rows import HEADER_SIZE_AT, OMITTED_BYTES
 from pgbr.postgres.wal.waldump import UnreadableWal
 from pgbr.postgres.wal.walker import Batch, parsing
@@ -114,6 +124,12 @@ class HeapReader:
 
     def read(self, lsn: int, kind: int, file: int, record: bytes) -> list[Change]:
         """Return the rows that a record changed. Call this inside `parsing`."""
+        if kind == HOT_UPDATE:  # Half of all changes are these, with one block, a known page and no image.
+            block_id, flags, data_bytes, number, tag, _ = ONE_BLOCK.unpack_from(record)
+            page = self._store.pages.get(file << 32 | number)
+            if page and tag == SHORT_DATA and not (block_id or flags & (HAS_IMAGE | WILL_INIT)):
+                main_at = ONE_BLOCK.size + data_bytes
+                return [self._update(page, page, record[ONE_BLOCK.size : main_at], record[main_at:])]
         if kind not in WRITE_KINDS:
             if kind in UNKNOWN_KINDS:
                 raise _unknown_record(lsn, kind)
@@ -141,7 +157,7 @@ class HeapReader:
             store.put(page, number, written)
         if action == INSERT and main[2] & IS_SPECULATIVE:
             return []
-        return [(b"", store.get(page, number), False)]
+        return [(b"", written or store.get(page, number), False)]
 
     def _last_page(self, lsn: int, file: int, blocks: list[Block]) -> Page | None:
         """Take the images of some blocks, and return the last of their pages that belongs to the table."""
@@ -183,15 +199,16 @@ class HeapReader:
 def _complete(written: bytes, flags: int, old: bytes) -> bytes:
     """Return the row of an update that left out the first and last bytes that it shares with the old one."""
     if not flags & KEEPS_SUFFIX:
-        (prefix,), suffix, header_at = SHORT.unpack_from(written), 0, SHORT.size
+        prefix, suffix, header_at = written[0] | written[1] << 8, 0, 2
     elif not flags & KEEPS_PREFIX:
-        prefix, (suffix,), header_at = 0, SHORT.unpack_from(written), SHORT.size
+        prefix, suffix, header_at = 0, written[0] | written[1] << 8, 2
     else:
-        (prefix, suffix), header_at = TWO_SHORTS.unpack_from(written), TWO_SHORTS.size
+        (prefix, suffix), header_at = TWO_SHORTS.unpack_from(written), 4
     data_at = header_at + written[header_at + HEADER_SIZE_AT] - OMITTED_BYTES
     old_data_at = old[HEADER_SIZE_AT] - OMITTED_BYTES
-    first_bytes, last_bytes = old[old_data_at : old_data_at + prefix], old[len(old) - suffix :]
-    row = b"".join((written[header_at:data_at], first_bytes, written[data_at:], last_bytes))
+    row = written[header_at:data_at] + old[old_data_at : old_data_at + prefix] + written[data_at:]
+    if suffix:
+        row += old[-suffix:]
     if len(row) > PAGE_BYTES:
         raise ValueError("a row is larger than its page")
     return row
