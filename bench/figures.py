@@ -268,6 +268,23 @@ def row_history(result: Result) -> list[str]:
     ]
 
 
+def web_history(result: Result) -> list[str]:
+    lines = [row for row in _rows(result, "Reading") if row["checkout"] == "this"]
+    reading = [
+        [row["way"], f"{row['size']:,} MB", f"{row['cpu']:.1f} s", f"{row['ratio']:.2f}", row["memory"]]
+        for row in sorted(lines, key=lambda row: row["way"])
+    ]
+    largest = _rows(result, "first match")[-1]
+    return [
+        "The workload imitates a web application with 86 tables and compressed articles, in which a bug "
+        "renames twelve users over the day. Each method ran once. The ratio is to the CPU time of "
+        "`pg_waldump` for the same WAL, measured as for the row history.",
+        markdown(["Method", "WAL", "CPU time", "Ratio", "Worker's growth (MB)"], reading),
+        f"At {largest['size']:,} MB, the command printed the newest match after {largest['first']:.0f} s "
+        f"of the search's {largest['total']:.0f} s.",
+    ]
+
+
 def period(result: Result) -> list[str]:
     facts = result["facts"]
     rows = [
@@ -357,6 +374,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "large": ("Large servers", large),
     "pgbackrest": ("Base backups compared with pgBackRest", pgbackrest),
     "row_history": ("Row history", row_history),
+    "web_history": ("Searching a web application", web_history),
     "repair": ("Reverting a transaction", repair),
     "period": ("Reverting a period", period),
     "repair_cost": ("The cost of a repair", repair_cost),

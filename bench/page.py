@@ -56,7 +56,7 @@ def rendered(found: Sequence[Mapping[str, Any]]) -> str:
             runs.setdefault(f"Measured on {_hardware(result)}:", []).append(line)
     parts += [
         "## Machines and dates",
-        "Each section is listed with its name for `python -m bench.NAME`, its date, and the load average at "
+        "Each section is listed with its name for `make bench ONLY=NAME`, its date, and the load average at "
         "its start.",
     ]
     for caption, lines in runs.items():

@@ -170,6 +170,10 @@ def measure_web(sizes: list[int], major: int, other: Path | None, file: Path | N
                 first_matches += filter(None, [trial.first_match])
         finally:
             servers.discard(server)
+    report(lines, first_matches, version, file)
+
+
+def report(lines: list[Line], first_matches: list[FirstMatch], version: str, file: Path | None) -> None:
     sections = [
         Section("Reading", lines, "CPU seconds, and the worker's growth in MB."),
         Section("The first match", first_matches, "Seconds until a pipe has the last mistake, and the end."),

@@ -1,6 +1,7 @@
 """Ruling out the changes that cannot have a searched text, which are nearly all, before they cost anything.
 
-A change that passes is tested like any other, so the filter must only never rule out a match or a gap.
+A change that passes is tested like any other, so the filter may pass too much. But it must never rule out a
+match, or a row that would cause a gap.
 """
 
 from __future__ import annotations
@@ -18,8 +19,6 @@ FIRST_BYTE = b"[" + re.escape(bytes(range(2, 256, 4))) + b"]"
 COMPRESSED_VALUE = re.compile(
     rb"\0\0(?<=%s[\0-\x7f]\0\0)(?!\0\0\0)..[\0-\x3f][\0\x40]" % FIRST_BYTE, re.DOTALL
 )
-
-
 MAX_REMEMBERED = 500_000  # hashes in one set, which take about 50 MB
 COUNT_AT, MAX_COUNT = 0, 255  # A row's first byte is its number of columns, unless it has more.
 

@@ -5,8 +5,9 @@ import re
 
 import pytest
 
-from pgbr.postgres.wal import walker
+from pgbr.postgres.wal import heap, walker
 from pgbr.postgres.wal.lsn import format_lsn, parse_lsn, segment_name
+from pgbr.postgres.wal.waldump import UnreadableWal
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.conftest import make_source as make_source
 from tests.jobs.pitr.indexing import MAJORS, flushed_lsn, tools_of
@@ -32,8 +33,8 @@ def crash_inside_a_record(source):
     source.start()
 
 
-def walk(source, start, end, piece_bytes):
-    reader, found = walker.Walker(start, SEGMENT, source.major), []
+def walk(source, start, end, piece_bytes, unneeded=()):
+    reader, found = walker.Walker(start, SEGMENT, source.major, unneeded), []
     for lsn in range(start - start % SEGMENT, end, piece_bytes):
         with segment_of(source, lsn).open("rb") as segment:
             piece = os.pread(segment.fileno(), min(piece_bytes, end - lsn), lsn % SEGMENT)
@@ -48,6 +49,7 @@ def test_records_match_pg_waldump_across_a_switch_and_a_crash_inside_a_record(
     source = make_source(major)
     sources.configure(source, wal_keep_size="1GB", wal_compression="on", autovacuum="off")
     run(source, "CREATE TABLE notes AS SELECT generate_series(1, 2000)::text AS body")
+    run(source, "CREATE INDEX ON notes (body)")
     start = flushed_lsn(source)
     run(source, WRITE, "SELECT pg_switch_wal()", MESSAGE, WRITE)
     crash_inside_a_record(source)
@@ -64,5 +66,16 @@ def test_records_match_pg_waldump_across_a_switch_and_a_crash_inside_a_record(
             assert (length, xid, lsn) == (int(theirs[0]), int(theirs[1]), parse_lsn(theirs[2]))
             assert not theirs[3] or file == walker.file_key(int(theirs[3]), int(theirs[4]))
 
+    fewer = {one[0] for one in walk(source, start, end, 8192, heap.UNNEEDED_KINDS)}
+    assert len(fewer) < 0.7 * len(found)
+    assert fewer >= {one[0] for one in found if one[4] not in heap.UNNEEDED_KINDS}
+    assert fewer >= set(map(parse_lsn, re.findall(r"lsn: (\S+), .* FPW", output)))
+
     monkeypatch.setattr(walker, "MAX_RECORD_BYTES", 50_000)
     assert [one[0] for one in walk(source, start, end, 8192)] == [one[0] for one in found if one[2] < 50_000]
+
+
+def test_a_heap_record_of_an_unknown_kind_is_an_error(tmp_path):
+    kind = heap.DELETE | heap.NEW_PAGE
+    with heap.HeapReader(tmp_path, 17) as reader, pytest.raises(UnreadableWal, match="0x0A90 at 0/10"):
+        reader.read(16, kind, 0, bytes(54))
