@@ -77,7 +77,10 @@ def check_history(
 ) -> list[str]:
     """Return notices about a history's cost and conditions, or raise `ServiceError` or `PgToolsError`."""
     live = _read_live(server, conninfo, query, folder, all_tables=False)
-    period = _stored_period(server, query)
+    try:  # The job waits for the latest WAL, so the estimate need not.
+        period = plan_period(server, query, is_caught_up=False)
+    except InvalidValue:
+        period = _stored_period(server, query)
     stored = plain = 0
     for stretch in period.stretches:
         require_keys(server, replace(stretch.plan, files=stretch.files), keys)
