@@ -37,6 +37,8 @@ NUMBER = struct.Struct("=I")
 RELATION_BYTES = 12
 # The headers of a record with one block: its ID, flags, length of data and page, and the main data's header.
 ONE_BLOCK = struct.Struct("=24xBBH12xIBB")
+# What follows the first block's page if there is a second block of the same file, in the same form.
+SECOND_BLOCK = struct.Struct("=44xBBHIBB")
 SHORT_DATA = 255
 ITEMS_AT, ITEM_IS_NORMAL = 24, 1  # in a page
 
@@ -113,11 +115,19 @@ def written_row(record: bytes, offset: int, major: int, *, in_place: bool) -> by
 
 def split_record(record: bytes, major: int) -> tuple[list[Block], bytes]:
     """Return a record's blocks and its main data. Raise `struct.error` or `ValueError` if it is malformed."""
-    if len(record) >= ONE_BLOCK.size:  # Most records have one block and no image, and need no loop.
+    if len(record) >= ONE_BLOCK.size:  # Most records have one or two blocks and no image, and need no loop.
         block_id, flags, data_bytes, number, tag, main_bytes = ONE_BLOCK.unpack_from(record)
+        is_plain = not (block_id or flags & HAS_IMAGE)
         main_at = ONE_BLOCK.size + data_bytes
-        if not (block_id or flags & HAS_IMAGE) and tag == SHORT_DATA and main_at + main_bytes == len(record):
+        if is_plain and tag == SHORT_DATA and main_at + main_bytes == len(record):
             return [(number, flags, b"", 0, record[ONE_BLOCK.size : main_at])], record[main_at:]
+        if is_plain and tag == 1:  # An update's old page has no data.
+            _, other_flags, other_bytes, other, tag, main_bytes = SECOND_BLOCK.unpack_from(record)
+            main_at = SECOND_BLOCK.size + data_bytes
+            is_plain = other_flags == SAME_RELATION and not other_bytes and tag == SHORT_DATA
+            if is_plain and main_at + main_bytes == len(record):
+                first = number, flags, b"", 0, record[SECOND_BLOCK.size : main_at]
+                return [first, (other, other_flags, b"", 0, b"")], record[main_at:]
     position, payload_at, headers = RECORD_HEADER_BYTES, len(record), []
     while position < payload_at:
         if (tag := record[position]) in TRAILING_HEADERS:

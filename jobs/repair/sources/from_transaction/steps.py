@@ -14,11 +14,12 @@ from typing import IO
 from jobs.repair.sources.from_transaction.unselected import UnselectedRows
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import heap
-from pgbr.postgres.wal.lsn import format_lsn
 from pgbr.postgres.wal.records import oid_and_name
 from pgbr.postgres.wal.transactions import PG_CLASS
 from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
 
+STEP = "%X/%X\t%s\t%s\t%s\t%s\t%d\n"
+MOVES = {True: "t", False: ""}
 CREATE_FILE = 0x0210  # a kind of `pgbr.postgres.wal.walker.Header`
 KINDS = heap.WRITE_KINDS | heap.UNKNOWN_KINDS | {CREATE_FILE}
 VERBS = dict.fromkeys(heap.WRITE_KINDS, "inserted")
@@ -61,7 +62,7 @@ class Steps:
         self._unselected = unselected
         self._file_names: dict[int, str] = {}
         self._class_files: set[int] = set()
-        self._verbs: set[str] = set()
+        self._kinds: set[int] = set()
 
     @property
     def files(self) -> set[str]:
@@ -69,38 +70,38 @@ class Steps:
 
     @property
     def has_old(self) -> bool:
-        return not self._verbs.isdisjoint(("updated", "deleted"))
+        return any(VERBS[kind] != "inserted" for kind in self._kinds)
 
     @property
     def has_new(self) -> bool:
-        return not self._verbs.isdisjoint(("updated", "inserted"))
+        return any(VERBS[kind] != "deleted" for kind in self._kinds)
 
     def read(self, batch: Batch) -> None:
         """Add the transaction's records in a batch, or raise `UnreadableWal`."""
-        xids = self._xids
-        lines: list[str] = []
+        xids, names, unselected, major = self._xids, self._file_names, self._unselected, self._major
+        lines = []
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:
                 if kind not in KINDS or (xids is not None and xid not in xids):
                     continue
                 if kind == CREATE_FILE:
                     self.creators.add(xid)
-                else:
-                    self._add(lines, lsn, xid, kind, file, batch.data[start : start + length])
+                    continue
+                record = batch.data[start : start + length]
+                name = names.get(file) or self._add_file(file)
+                if file in self._class_files and self._is_undo_table(kind, record):
+                    self.own.add(xid)
+                position = lsn
+                for old, new, moves in heap.positions_in(lsn, kind, record, major):
+                    lines.append(
+                        STEP % (position >> 32, position & 0xFFFFFFFF, name, old, new, MOVES[moves], xid)
+                    )
+                    position += 1  # Each row takes several bytes of its record, so these are unique too.
+                    self._kinds.add(kind)
+                    if unselected:
+                        unselected.add_row(xid, (file, VERBS[kind]))
         self.count += len(lines)
         self._output.write("".join(lines))
-
-    def _add(self, lines: list[str], lsn: int, xid: int, kind: int, file: int, record: bytes) -> None:
-        name = self._file_names.get(file) or self._add_file(file)
-        if file in self._class_files and self._is_undo_table(kind, record):
-            self.own.add(xid)
-        for old, new, moves in heap.positions_in(lsn, kind, record, self._major):
-            lines.append(f"{format_lsn(lsn)}\t{name}\t{old}\t{new}\t{'t' if moves else ''}\t{xid}\n")
-            lsn += 1  # Each row takes several bytes of its record, so these are unique too.
-            verb = VERBS[kind]
-            self._verbs.add(verb)
-            if self._unselected:
-                self._unselected.add_row(xid, (file, verb))
 
     def _add_file(self, file: int) -> str:
         database_oid, filenode = split_file_key(file)
