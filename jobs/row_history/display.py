@@ -79,7 +79,7 @@ def _shape_of(entry: Entry) -> Hashable | None:
         columns = frozenset([*(change.new or ()), *change.unread])
         updates.add((change.table, tuple(change.key.items()), columns))
     # The counts of routine transactions vary, but one that writes ten times as many rows stands out.
-    sizes = set()
+    sizes: set[tuple[str, str, int]] = set()
     for table in entry.tables:
         sizes.update((table["name"], verb, len(str(table[verb]))) for verb in VERBS if table[verb])
     return frozenset(updates), frozenset(sizes)

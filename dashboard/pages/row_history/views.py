@@ -27,7 +27,7 @@ from jobs.row_history.enqueue import check_order, enqueue_history
 from jobs.row_history.limits import DroppedTable
 from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Entry, RowChange
-from jobs.row_history.stored import has_provisional, view_history, view_provisional, view_query
+from jobs.row_history.stored import StoredHistory, has_provisional, view_history, view_provisional, view_query
 
 # Each ticked transaction is a field of the request, and Django accepts at most 1,000.
 PAGE_ENTRIES = 200
@@ -111,12 +111,14 @@ def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         return {"unavailable": str(error), "has_provisional": has_provisional(row)}
     if result is None:
         return {}
+    return _timeline_context(result, request.GET.get("page"))
+
+
+def _timeline_context(result: StoredHistory, page_number: str | None) -> dict[str, Any]:
     history, is_search = result.history, bool(result.query.search)
-    has_gap_to_select = any(gap.transaction for gap in history.gaps) and bool(result.query.table)
-    page = Paginator(history.entries, PAGE_ENTRIES).get_page(request.GET.get("page"))
+    page = Paginator(history.entries, PAGE_ENTRIES).get_page(page_number)
     lines = fold_repeats(page) if is_search else [[entry] for entry in page]
     inserted = history.inserted if page.number == 1 else []
-    can_revert = bool(result.revertible or inserted) or has_gap_to_select
     return {
         "result": result,
         "history": history,
@@ -124,8 +126,17 @@ def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         "page": page,
         "lines": [_line_context(line, is_search=is_search) for line in lines],
         "inserted": [_entry_context(entry, is_search=True) for entry in inserted],
-        "can_revert": can_revert and not result.is_provisional,
+        "can_revert": _can_select(result),
     }
+
+
+def _can_select(result: StoredHistory) -> bool:
+    """A provisional list has no checkboxes, because a selection of all of it would look complete."""
+    if result.is_provisional:
+        return False
+    if result.revertible or result.history.inserted:
+        return True
+    return bool(result.query.table) and any(gap.transaction for gap in result.history.gaps)
 
 
 def _line_context(line: list[Entry], *, is_search: bool) -> dict[str, Any]:

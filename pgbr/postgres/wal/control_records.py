@@ -99,7 +99,8 @@ def is_plain(data: bytes, start: int, kind: int) -> bool:
 def plain_endings(batch: Batch) -> tuple[set[int], tuple[datetime, datetime] | None]:
     """Return quickly the IDs of most of a batch's plain endings, and their first and last time, if any."""
     data = batch.data
-    xids, times = set(), []
+    xids = set()
+    times: list[int] = []
     for _, start, _, xid, kind, _ in batch.records:
         if kind in ENDINGS and data[start + 24] == SHORT_DATA and is_plain(data, start, kind):
             xids.add(xid)
