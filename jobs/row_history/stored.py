@@ -17,6 +17,7 @@ from jobs.models import Database, PitrServer, RestoreJob
 from jobs.models.history import Status
 from jobs.pitr.recovery.record import recorded_target
 from jobs.pitr.servers import require_superuser
+from jobs.queue import notify
 from jobs.repair.engine.repeats import reverted_transactions
 from jobs.repair.previews import stored
 from jobs.repair.selections.selection import parse_where
@@ -163,6 +164,7 @@ def put_history(job_id: UUID, history: History) -> None:
 
 def put_provisional(job_id: UUID, history: History) -> None:
     _put(job_id, PROVISIONAL, history)
+    notify.send_event("progress", job_id)  # An open page looks for the result at each such event.
 
 
 def _put(job_id: UUID, part: str, history: History) -> None:

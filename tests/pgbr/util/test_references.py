@@ -19,7 +19,7 @@ from pgbr.command_table import ENTRIES
 from pgbr.util.references import Option, Reference, options_named, parse
 
 # Options that no form has, or whose messages only the API and commands show.
-WITHOUT_LABEL = {"at", "allow-unlimited-wal"}
+WITHOUT_LABEL = {"at", "allow-unlimited-wal", "match-underscores"}
 # The API does not have these operations, or has just failed at them (`undo_restore`).
 SHELL_ONLY = {
     "abandon_deletions", "add_self_backup", "dismiss_recovery", "doctor", "embedded_db", "import_storage",
