@@ -94,11 +94,11 @@ def test_lossy_type_change_is_listed_with_a_remedy_that_works(streamed, call):
 
 
 def test_truncation_and_column_that_was_added_again_are_offered_for_a_revert(streamed, call):
-    streamed.store()
+    since = streamed.store().isoformat()  # The first segment also has the deletes of earlier tests.
     streamed.run("TRUNCATE visits")
     streamed.run("ALTER TABLE orders DROP note; ALTER TABLE orders ADD note text")
     streamed.store()
-    (truncation,) = call(*SEARCH, "--only", "deleted", "--json").objects
+    (truncation,) = call(*SEARCH[:-1], since, "--only", "deleted", "--json").objects
     assert truncation["truncated_tables"] == ["public.visits"]
     page = search_page(streamed)
     assert "Revert: truncated visits" in page
