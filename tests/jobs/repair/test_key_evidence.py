@@ -45,11 +45,12 @@ def test_system_row_and_a_harmless_setval_do_not_make_a_table_look_emptied(repai
 
 def test_harmless_setval_between_the_commits_casts_no_doubt_on_a_later_row(repairs):
     shop = repairs.start(SITE)
+    shop.run("INSERT INTO users (name) VALUES ('bob')")  # The WAL now has the sequence 32 numbers ahead.
     first = shop.commit("UPDATE users SET plan = 'oops' WHERE id = 1")
     shop.run(SET_BACK)
     shop.run("INSERT INTO users (name) VALUES ('ann')")
-    last = shop.commit("UPDATE users SET plan = 'oops' WHERE id = 101")
-    shop.run("UPDATE users SET name = 'anne' WHERE id = 101")
+    last = shop.commit("UPDATE users SET plan = 'oops' WHERE name = 'ann'")
+    shop.run("UPDATE users SET name = 'anne' WHERE name = 'ann'")
 
     job = repairs.repair(*each(first, last))
 
