@@ -8,7 +8,7 @@
    most of their rows first.
 4. `printing` turns them into text, on the temporary server of `jobs.repair.decoding`.
 
-A long period's newest WAL is read first, in a pass of its own, for a `provisional` result.
+A long period's newest WAL is read first, in a separate pass, for a `provisional` result.
 
 Whatever cannot be read becomes a gap with a reason, so that an incomplete history never looks complete. The
 result has row values, so `stored` encrypts it and lets it expire.

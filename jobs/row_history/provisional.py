@@ -16,10 +16,12 @@ def provisional_start(stretch: Stretch, redo_before: Callable[[int], int]) -> in
 
     Old rows can be read only from a checkpoint on. `redo_before` finds the one for an LSN.
     """
-    end, size = stretch.end_lsn, stretch.end_lsn - stretch.first_lsn
+    end = stretch.end_lsn
+    size = stretch.end_lsn - stretch.first_lsn
     if size < MIN_BYTES:
         return None
-    wanted, earliest = end - int(size * WANTED_SHARE), end - int(size * MAX_SHARE)
+    wanted = end - int(size * WANTED_SHARE)
+    earliest = end - int(size * MAX_SHARE)
     latest = redo_before(end)
     if latest < earliest:
         return None

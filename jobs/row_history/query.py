@@ -21,7 +21,7 @@ class HistoryQuery:
     updates. `since` defaults to a day before `until`, and that to the end of the stored WAL.
 
     `search` is a text that the old or the new row must contain. It finds inserts only if `only` has them.
-    With `inserted_apart`, it also finds them without `only`, and they get a list of their own. With
+    With `inserted_apart`, it also finds them without `only`, and lists them separately. With
     `match_underscores`, a space in the text also matches an underscore.
     """
 

@@ -20,7 +20,8 @@ COMPRESSED_VALUE = re.compile(
     rb"\0\0(?<=%s[\0-\x7f]\0\0)(?!\0\0\0)..[\0-\x3f][\0\x40]" % FIRST_BYTE, re.DOTALL
 )
 MAX_REMEMBERED = 500_000  # hashes in one set, which take about 50 MB
-COUNT_AT, MAX_COUNT = 0, 255  # A row's first byte is its number of columns, unless it has more.
+COUNT_AT = 0  # A row's first byte is its number of columns, if that is at most `MAX_COUNT`.
+MAX_COUNT = 255
 
 
 class RowFilter:

@@ -26,7 +26,9 @@ from jobs.row_history.query import HistoryQuery
 from jobs.row_history.result import Entry, Gap, History, RowChange
 from pgbr.util.text import iso_time
 
-QUERY, RESULT, PROVISIONAL = "history query", "history", "provisional history"
+QUERY = "history query"
+RESULT = "history"
+PROVISIONAL = "provisional history"
 OMITTED_INSERTS = "Inserted rows were left out. To list them, add `--only inserted`."
 EXACT_SPACES = "A space did not match an underscore. To allow that, add `--match-underscores`."
 
@@ -54,7 +56,8 @@ class StoredHistory:
     @property
     def advice(self) -> list[str]:
         """Sentences for the command and the API, with the options that the dashboard always uses."""
-        query, advice = self.query, []
+        query = self.query
+        advice = []
         if query.omits_inserts:
             advice.append(OMITTED_INSERTS)
         if " " in query.search and not (query.match_underscores or self.history.entries):
@@ -119,7 +122,8 @@ def view_provisional(row: RestoreJob, *, by: User) -> StoredHistory | None:
 
 def _view(row: RestoreJob, part: str, by: User) -> StoredHistory | None:
     query = view_query(row, by=by)
-    expires_at, result = stored.available_until(row, part), stored.load_document(row.id, part)
+    expires_at = stored.available_until(row, part)
+    result = stored.load_document(row.id, part)
     if expires_at is None or result is None:
         return None
     server, database = recorded_source(row)

@@ -115,7 +115,8 @@ def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
 
 
 def _timeline_context(result: StoredHistory, page_number: str | None) -> dict[str, Any]:
-    history, is_search = result.history, bool(result.query.search)
+    history = result.history
+    is_search = bool(result.query.search)
     page = Paginator(history.entries, PAGE_ENTRIES).get_page(page_number)
     lines = fold_repeats(page) if is_search else [[entry] for entry in page]
     inserted = history.inserted if page.number == 1 else []

@@ -160,7 +160,8 @@ def list_transactions(
         notices += crowded_hours(server, query)
     # A stored transaction has the names of its time, even if its tables were dropped since.
     rows = stored_in(server, query).order_by("-time", "-commit_lsn").iterator()
-    stored = map(LostTables(server, query.since, query.until).add_to, map(Transaction.from_row, rows))
+    lost_tables = LostTables(server, query.since, query.until)
+    stored = (lost_tables.add_to(Transaction.from_row(row)) for row in rows)
     for each in islice(filter(query.matches, stored), query.max_transactions + 1):
         if each.is_exact or each.id not in found:
             found[each.id] = each

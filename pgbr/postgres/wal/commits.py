@@ -67,7 +67,9 @@ class CommitReader:
         files, counter = self._files, self._counter
         if files is None:
             return set()
-        ended, concerned, endings = set(), {self._xid}, control.ENDINGS
+        ended = set()
+        concerned = {self._xid}
+        endings = control.ENDINGS
         for _, start, _, xid, kind, file in batch.records:
             if file in files:
                 concerned.add(xid)

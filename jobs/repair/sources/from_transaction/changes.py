@@ -105,7 +105,8 @@ def _find_rows(
 
 
 def _add_unselected(changes: Changes, selected: Selected, found: FoundRows, control: JobControl) -> None:
-    between, target = selected.unselected, selected.routes["new"].target
+    between = selected.unselected
+    target = selected.routes["new"].target
     if between is None:
         return
     try:

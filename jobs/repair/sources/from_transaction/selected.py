@@ -164,7 +164,8 @@ class _SetReader:
 
     def _read_batch(self, batch: Batch) -> None:
         self.steps.read(batch)
-        first_lsn, major = self._ids[0].commit_lsn, self._wal.major
+        first_lsn = self._ids[0].commit_lsn
+        major = self._wal.major
         with parsing(batch):
             for lsn, start, length, xid, kind, _ in batch.records:
                 if kind not in records.ENDINGS:

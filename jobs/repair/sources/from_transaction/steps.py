@@ -78,7 +78,10 @@ class Steps:
 
     def read(self, batch: Batch) -> None:
         """Add the transaction's records in a batch, or raise `UnreadableWal`."""
-        xids, names, unselected, major = self._xids, self._file_names, self._unselected, self._major
+        xids = self._xids
+        names = self._file_names
+        unselected = self._unselected
+        major = self._major
         lines = []
         with parsing(batch):
             for lsn, start, length, xid, kind, file in batch.records:

@@ -65,11 +65,13 @@ class UnselectedRows:
         found: dict[tuple[int, str], OtherChanges] = {}
         for (file, kind), total in self._totals.items():
             if file in roots:
-                since, until = _sortable(total.first - MICROSECOND), _sortable(total.last)
+                since = _sortable(total.first - MICROSECOND)
+                until = _sortable(total.last)
                 root = roots[file]
                 changes = found.setdefault((root, kind), OtherChanges(root, kind, 0, since, until))
                 changes.rows += total.rows
-                changes.since, changes.until = min(changes.since, since), max(changes.until, until)
+                changes.since = min(changes.since, since)
+                changes.until = max(changes.until, until)
         return list(found.values())
 
     def _count(self, key: FileAndKind, rows: int, time: datetime) -> None:
@@ -104,7 +106,8 @@ def _commits_in_margins(
     times = sorted(commit.time for commit in selected)
     longest_pause = max(later - earlier for earlier, later in pairwise(times))
     margin = min(max(2 * longest_pause, MIN_MARGIN), MAX_MARGIN)
-    first, last = selected[0], selected[-1]
+    first = selected[0]
+    last = selected[-1]
     for commit in _commits_of(target, first.time - margin, first.time + MIN_MARGIN, roots, control):
         if commit.lsn < first.stop.lsn:
             yield commit
