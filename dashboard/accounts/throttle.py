@@ -23,7 +23,7 @@ from typing import Any
 from axes.attempts import get_cool_off_threshold
 from axes.handlers.database import AxesDatabaseHandler
 from axes.handlers.proxy import AxesProxyHandler
-from axes.helpers import get_client_username, get_cool_off
+from axes.helpers import get_client_username
 from axes.models import AccessAttempt, AccessLog
 from django.conf import settings
 from django.db.models import Max, QuerySet, Sum
@@ -47,7 +47,7 @@ LOCKOUT_ACTION = "lock out"
 UNKNOWN_ACCOUNT = "an unknown account"
 
 
-class ThrottleHandler(AxesDatabaseHandler):  # type: ignore[misc]  # axes has no types
+class ThrottleHandler(AxesDatabaseHandler):
     def get_failures(self, request: HttpRequest, credentials: Mapping[str, Any] | None = None) -> int:
         """Return the number of recent failed logins that django-axes uses to decide on a lockout.
 
@@ -98,13 +98,13 @@ def _lockout_seconds(request: HttpRequest, credentials: Any) -> float:
     latest = [when for count, when, limit in failures if when and count >= limit]
     if not latest:
         return 60.0
-    ends: datetime = max(latest) + get_cool_off(request)
+    ends = max(latest) + timedelta(hours=settings.AXES_COOLOFF_TIME)
     return (ends - timezone.now()).total_seconds()
 
 
 def _failures_by_limit(request: HttpRequest, credentials: Any) -> list[tuple[int, datetime | None, int]]:
     """Return (failed logins, time of the latest, maximum) for each login limit that applies."""
-    AxesProxyHandler.update_request(request)
+    AxesProxyHandler.update_request(request)  # type: ignore[no-untyped-call]
     address, name = client_address(request), get_client_username(request, credentials)
     recent = AccessAttempt.objects.filter(attempt_time__gte=get_cool_off_threshold(request))
     rows = [(recent.filter(username=name, ip_address=address), MAX_ACCOUNT_ADDRESS_FAILURES)]
