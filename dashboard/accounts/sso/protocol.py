@@ -238,9 +238,10 @@ def _decode(token: str, document: Claims, required: tuple[str, ...]) -> Claims:
         if "kid" in header and key.get("kid") != header["kid"]:
             continue
         try:
+            public_key = jwt.PyJWK(key, "EdDSA" if algorithm in EDDSA else algorithm).key
             return jwt.decode(
                 token,
-                jwt.PyJWK(key, "EdDSA" if algorithm in EDDSA else algorithm).key,
+                jwt.Key.load(public_key, algorithm),
                 algorithms=ALGORITHMS,
                 issuer=[document["issuer"]],
                 audience=settings.OIDC.client_id,

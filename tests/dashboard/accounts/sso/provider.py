@@ -113,7 +113,8 @@ class Provider:
         signer = jwt.PyJWS()
         if self.algorithm in ("Ed25519", "Ed448"):
             signer.register_algorithm(self.algorithm, OKPAlgorithm())
-        return signer.encode(payload.encode(), None if self.algorithm == "none" else key, self.algorithm)
+        loaded = None if self.algorithm == "none" else jwt.Key.load(key, self.algorithm, jws=signer)
+        return signer.encode(payload.encode(), loaded, self.algorithm)
 
 
 @contextmanager
