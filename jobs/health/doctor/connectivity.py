@@ -155,11 +155,10 @@ def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, dire
     try:
         store.prepare()
     except StoreError as error:
-        return failed(subject, str(error), advice(str(error)))
+        return failed(subject, str(error), advice(error))
     probe = store.probe(prefix)
     if not probe.usable:
-        message = f"{probe.put or probe.get}"
-        return failed(subject, message, advice(message))
+        return failed(subject, f"{probe.put or probe.get}", advice(None))
     if store.extension_error:
         return warning(subject, store.extension_error, LOCKS_WILL_END)
     errors = {"list": probe.list, "delete": probe.delete}
@@ -198,7 +197,7 @@ def _check_server(
             server = DumpedServer(conninfo.host_label, version, is_standby(session))
             missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:
-        return CheckedDatabase(failed(subject, str(error), advice(str(error))))
+        return CheckedDatabase(failed(subject, str(error), advice(error)))
     return CheckedDatabase(_check_tools_and_privileges(subject, server, tools, missing), server)
 
 

@@ -12,11 +12,24 @@ from jobs.databases.conninfo import tunnel_key_line
 from jobs.models import Database, Storage
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
-from pgbr.util.ssh.errors import InvalidSshSetting
+from pgbr.postgres.client.errors import TunnelNotAuthorized
+from pgbr.postgres.client.server_errors import exception_chain
+from pgbr.storage.sftp.session import Rejected
+from pgbr.util.ssh.errors import (
+    HostKeyMismatch,
+    InvalidSshSetting,
+    KeyRejected,
+    PasswordRejected,
+    SftpUnavailable,
+    SshUnreachable,
+)
 from pgbr.util.ssh.keys import authorized_keys_line
 
-# Returns the fix for an error message. It avoids the metadata database and can run in any thread.
-Advice = Callable[[str], str]
+# Returns the fix for an error, or with None for a storage that opens but fails its test. It avoids the
+# metadata database and can run in any thread.
+Advice = Callable[[Exception | None], str]
+# The fix for each class of error. The first that matches an error or one of its causes applies.
+Fixes = dict[type[Exception], str]
 
 
 def sftp_advice(row: Storage) -> Advice:
@@ -24,14 +37,18 @@ def sftp_advice(row: Storage) -> Advice:
     with suppress(CannotDecrypt, InvalidSshSetting):  # The secret can be a password.
         key_line = authorized_keys_line(decrypt(row.sealed_secret, ""))
     user, _, server = row.ssh.rpartition("@")
+    directory = row.folder or "its home directory"
+    permissions = (
+        f'On {server}, the user "{user}" must be able to create, rename and delete files in {directory}.'
+    )
     fixes = _login_fixes(row.ssh, key_line, edit) | {
-        "rejected the password": f"Enter the password again with `{edit} --ssh-password-file -`.",
-        "offers no SFTP": "Add `Subsystem sftp internal-sftp` to sshd_config and reload sshd. If this "
+        PasswordRejected: f"Enter the password again with `{edit} --ssh-password-file -`.",
+        SftpUnavailable: "Add `Subsystem sftp internal-sftp` to sshd_config and reload sshd. If this "
         "account has a ForceCommand, it must be internal-sftp.",
-        "the server answered": f'On {server}, the user "{user}" must be able to create, rename and delete '
-        f"files in {row.folder or 'its home directory'}.",
+        Rejected: permissions,
     }
-    return _choose(fixes, "Backups to this storage fail until you fix this.")
+    advice = _choose(fixes, "Backups to this storage fail until you fix this.")
+    return lambda error: advice(error) if error else permissions
 
 
 def lost_sftp_secret_advice(row: Storage) -> str:
@@ -45,26 +62,32 @@ def tunnel_advice(row: Database, otherwise: str) -> Advice:
         return _choose({}, otherwise)
     key_line = tunnel_key_line(row)
     fixes = _login_fixes(row.ssh, key_line, _edit_command("database edit", row)) | {
-        "does not allow a tunnel to": "Set `AllowTcpForwarding yes` in sshd_config. In "
+        TunnelNotAuthorized: "Set `AllowTcpForwarding yes` in sshd_config. In "
         f"~/.ssh/authorized_keys of {row.ssh}, give this key the following line, and keep the permitopen "
         f"options that other databases need: {key_line}"
     }
     return _choose(fixes, otherwise)
 
 
-def _login_fixes(address: str, key_line: str, edit: str) -> dict[str, str]:
+def _login_fixes(address: str, key_line: str, edit: str) -> Fixes:
     server = address.rpartition("@")[2]
     return {
-        "rejected the key": f"Add this line to ~/.ssh/authorized_keys of {address}: {key_line}",
-        "so pgbr did not log in": "Find out why the host key changed. If it was replaced on purpose, compare "
+        KeyRejected: f"Add this line to ~/.ssh/authorized_keys of {address}: {key_line}",
+        HostKeyMismatch: "Find out why the host key changed. If it was replaced on purpose, compare "
         f"and confirm the new one with `{edit} --unset ssh-host-key`.",
-        f"{server} is unreachable": f"Check that sshd is running on {server}, and that no firewall blocks "
+        SshUnreachable: f"Check that sshd is running on {server}, and that no firewall blocks "
         "connections to it from this host.",
     }
 
 
-def _choose(fixes: dict[str, str], otherwise: str) -> Advice:
-    return lambda error: next((fix for words, fix in fixes.items() if words in error), otherwise)
+def _choose(fixes: Fixes, otherwise: str) -> Advice:
+    def advice(error: Exception | None) -> str:
+        for kind, fix in fixes.items():
+            if any(isinstance(cause, kind) for cause in exception_chain(error)):
+                return fix
+        return otherwise
+
+    return advice
 
 
 def _edit_command(name: str, row: Storage | Database) -> str:

@@ -27,7 +27,13 @@ from pgbr.util.ssh.client import (
     secret_file,
     ssh_command,
 )
-from pgbr.util.ssh.errors import HostKeyMismatch, InvalidSshSetting, SshError
+from pgbr.util.ssh.errors import (
+    HostKeyMismatch,
+    InvalidSshSetting,
+    PasswordRejected,
+    SftpUnavailable,
+    SshError,
+)
 from pgbr.util.ssh.host_keys import find_program
 
 PIPE_BYTES = 2**20
@@ -50,6 +56,13 @@ def is_private_key(secret: str) -> bool:
 
 class ConnectionFailed(StoreError):
     """The connection is unusable. The message does not name the storage yet."""
+
+
+def _caused_by(error: SshError, *, transient: bool = False) -> ConnectionFailed:
+    """Return a storage error with the message of `error`, which stays available as its cause."""
+    failure = ConnectionFailed(str(error), transient=transient)
+    failure.__cause__ = error
+    return failure
 
 
 @dataclass(frozen=True)
@@ -107,7 +120,8 @@ class Transport:
                 self._wait(to_send=True)
                 continue
             except OSError:
-                raise self._explain_exit() from None
+                failure = self._explain_exit()
+                raise failure from failure.__cause__
             while rest and count >= len(rest[0]):
                 count -= len(rest.pop(0))
             if rest:
@@ -184,17 +198,21 @@ class Transport:
             reason = f" ({last_message(log)})" if log.strip() else ""
             return ConnectionFailed(f"The connection to {address.server} was lost{reason}.", transient=True)
         if "subsystem request failed" in log or (self._popen and self._popen.returncode in (0, 1, 126, 127)):
-            return ConnectionFailed(
-                f'The login succeeded, but {address.server} offers no SFTP to the user "{address.user}". '
-                "Check Subsystem and ForceCommand in sshd_config, and command= in authorized_keys."
+            return _caused_by(
+                SftpUnavailable(
+                    f'The login succeeded, but {address.server} offers no SFTP to the user "{address.user}". '
+                    "Check Subsystem and ForceCommand in sshd_config, and command= in authorized_keys."
+                )
             )
         if "Permission denied (" in log and not self._login.private_key:
-            return ConnectionFailed(
-                f'The SSH server {address.server} rejected the password for the user "{address.user}". '
-                "Check the password, and that the server allows password logins."
+            return _caused_by(
+                PasswordRejected(
+                    f'The SSH server {address.server} rejected the password for the user "{address.user}". '
+                    "Check the password, and that the server allows password logins."
+                )
             )
         transient = not any(text in log for text in _PERMANENT_FAILURES)
-        return ConnectionFailed(str(explain_failure(self._login, log)), transient=transient)
+        return _caused_by(explain_failure(self._login, log), transient=transient)
 
     def _run(self, seconds: int) -> None:
         try:
@@ -210,7 +228,7 @@ class Transport:
         except SshError as error:
             permanent = isinstance(error, HostKeyMismatch | InvalidSshSetting)
             transient = not permanent and str(error) not in (METADATA_MESSAGE, NOT_CONFIRMED)
-            self._failure = ConnectionFailed(str(error), transient=transient)
+            self._failure = _caused_by(error, transient=transient)
         except Exception as error:  # noqa: BLE001  # thread boundary; `wait_until_started` raises it
             self._failure = ConnectionFailed(f"ssh could not be started: {error}", transient=True)
         self._started.set()

@@ -23,5 +23,13 @@ class KeyRejected(SshFailed):
     """The server does not accept the user's key."""
 
 
+class PasswordRejected(SshFailed):
+    """The server does not accept the user's password."""
+
+
+class SftpUnavailable(SshFailed):
+    """The login succeeded, but the server does not offer SFTP to the user."""
+
+
 class HostKeyMismatch(SshFailed):
     """The server does not have the confirmed host key. No user name or credential was sent to it."""
