@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shutil
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
@@ -19,7 +19,7 @@ from dashboard.management.text import format_seconds, format_size, printable
 from jobs.health.problems import live_workers
 from jobs.history import listing
 from jobs.history.listing import JobView
-from jobs.runtime.progress_state import blocked_message, blocking_message, cancel_advice
+from jobs.runtime.progress_state import blocked_message, blocking_message, cancel_advice, displayed_share
 
 POLL_SECONDS = 0.3
 LINE_SECONDS = 10.0
@@ -174,7 +174,7 @@ class _LineDisplay(_SilentDisplay):
         if state == self._state and time.monotonic() < self._due:
             return
         self._state, self._due = state, time.monotonic() + LINE_SECONDS
-        fraction = _fraction_done(view.progress)
+        fraction = displayed_share(view.progress)
         self.notice((f"{fraction:.0%} " if fraction is not None else "") + format_progress(view))
 
     def notice(self, text: str) -> None:
@@ -192,7 +192,7 @@ class _BarDisplay(_SilentDisplay):
         self._last_notice = ""
 
     def progress(self, view: JobView) -> None:
-        fraction = _fraction_done(view.progress)
+        fraction = displayed_share(view.progress)
         done = round(BAR_CELLS * (fraction or 0))
         bar = f"[{'#' * done}{'-' * (BAR_CELLS - done)}] {fraction or 0:4.0%} "
         line = (bar if fraction is not None else "") + format_progress(view)
@@ -208,8 +208,3 @@ class _BarDisplay(_SilentDisplay):
     def close(self) -> None:
         self._stream.write(CLEAR_LINE, str, "")
         self._stream.flush()
-
-
-def _fraction_done(progress: Mapping[str, Any]) -> float | None:
-    fraction = progress.get("share")
-    return min(1.0, max(0.0, float(fraction))) if isinstance(fraction, int | float) else None

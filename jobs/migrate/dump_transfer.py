@@ -195,7 +195,7 @@ class DumpPipe:
         progress = self._loader.snapshot()
         share, current = self.dump_progress()
         if self._loader.phase == "dumping" or (self._loader.phase == "restoring" and not self.staged):
-            progress |= {"share": round(share, 4), "bytes": self.count}
+            progress |= {"share": round(share, 4), "share_unknown": False, "bytes": self.count}
             progress["table"] = ", ".join(current) or progress["table"]
             if current and self._loader.phase == "restoring":  # The loader knows no sizes of a pipe's tables.
                 left = seconds_left(share, self._loader.meter.seconds)

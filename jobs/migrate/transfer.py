@@ -175,7 +175,11 @@ class Transfer:
             share, table = _rows_progress(streams)
         self._share = min(max(self._share, share), MAX_SHARE)
         self.loader.meter.add(self.size - self.loader.meter.bytes)
-        progress = self.loader.snapshot() | {"share": round(self._share, 4), "table": table}
+        progress = self.loader.snapshot() | {
+            "share": round(self._share, 4),
+            "share_unknown": False,
+            "table": table,
+        }
         left = seconds_left(self._share, self.loader.meter.seconds)
         return progress | {"eta": round(left) if left and self.loader.phase == "restoring" else None}
 

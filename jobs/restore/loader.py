@@ -188,20 +188,22 @@ class ArchiveLoader:
         self._last_sample = (0, 0.0)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return the restore's progress as a dict: phase, share, bytes, rate, eta, table and errors.
+        """Return the restore's progress in the format of `Dump.snapshot`, with two more keys.
 
-        Apart from the number of errors, this is the format of `Dump.snapshot`.
+        `errors` is their number so far. `share_unknown` is true while `share` is too low to be displayed.
         """
         with self._mutex:
             self._progress.advance(self.meter.bytes)
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
             is_measured = self._progress.is_measured
+            stands_still = self._progress.stands_still
         count, elapsed = self.meter.bytes, self.meter.seconds
         (before, at), self._last_sample = self._last_sample, (count, elapsed)
         left = seconds_left(share, elapsed) if is_measured else None
         return {
             "phase": self.phase,
             "share": round(share, 4),
+            "share_unknown": stands_still,
             "bytes": count,
             "rate": round(bytes_per_second(before, count, elapsed - at)),
             "eta": None if left is None or self.phase != "restoring" else round(left),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 from uuid import UUID
@@ -74,6 +76,14 @@ class ProgressState:
             if blocking := self.blocking:
                 progress["blocking"] = asdict(blocking) | {"message": blocking.message}
             return progress
+
+
+def displayed_share(progress: Mapping[str, Any]) -> float | None:
+    """Return the completed fraction in a `progress` column, or None if it is unknown or invalid."""
+    share = progress.get("share")
+    if progress.get("share_unknown") or isinstance(share, bool) or not isinstance(share, int | float):
+        return None
+    return min(share, 1.0) if 0 <= share < math.inf else None
 
 
 def blocked_message(progress: object) -> str:

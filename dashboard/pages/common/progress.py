@@ -9,7 +9,7 @@ from typing import Any
 from dashboard.pages.common import formats
 from jobs.models import BackupJob, HistoryRow, MigrationJob, WritingRow
 from jobs.models.history import REPAIR
-from jobs.runtime.progress_state import blocked_message, blocking_message
+from jobs.runtime.progress_state import blocked_message, blocking_message, displayed_share
 from pgbr.postgres.dump.flags import DumpFlags
 
 PHASE_LABELS = {
@@ -77,10 +77,9 @@ class JobProgress:
 
 def job_progress(row: HistoryRow) -> JobProgress:
     progress = row.progress if isinstance(row.progress, dict) else {}
-    share = _valid_number(progress.get("share"))
     phase = str(progress.get("phase") or "")
     return JobProgress(
-        share=None if share is None else min(max(share, 0.0), 1.0),
+        share=displayed_share(progress),
         phase=PHASE_LABELS.get(phase, phase) or "starting",
         table=str(progress.get("table") or ""),
         figures=list(_format_statistics(progress)),

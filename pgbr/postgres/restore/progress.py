@@ -121,18 +121,23 @@ class RestoreProgress:
         return self._highest
 
     @property
-    def is_measured(self) -> bool:
-        """Whether `share` is close enough to the truth for an estimate of the remaining time.
+    def stands_still(self) -> bool:
+        """Whether `share` hides most of the work, because the tables being loaded outweigh the finished ones.
 
-        If pg_restore reads the file itself, a table counts only once it is loaded. The share of one large
-        table therefore stands still, and an estimate would grow until the moment that the table is done.
+        If pg_restore reads the file itself, a table counts only once it is loaded. A restore of one large
+        table is therefore at 5% until that table is done.
         """
+        return not self._bytes_total and sum(map(self._weight, self._loading())) > self._done_weight["data"]
+
+    @property
+    def is_measured(self) -> bool:
+        """Whether `share` is accurate enough for an estimate of the remaining time."""
         if self._bytes_total:
             return True
-        loading = [self._entries[dump_id] for dump_id in self._running if self._entries[dump_id].has_data]
-        if any(entry.dump_id not in self._sizes for entry in loading):
-            return False
-        return sum(map(self._weight, loading)) <= self._done_weight["data"]
+        return not self.stands_still and all(entry.dump_id in self._sizes for entry in self._loading())
+
+    def _loading(self) -> list[Entry]:
+        return [self._entries[dump_id] for dump_id in self._running if self._entries[dump_id].has_data]
 
     def _fraction(self, section: str, fed: float | None) -> float:
         done = self._done_weight[section] / self._total[section]

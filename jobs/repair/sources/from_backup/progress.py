@@ -42,4 +42,8 @@ class ComparisonProgress:
         self._share += (MAX_SHARE - self._share) * size / (size + remaining)
 
     def snapshot(self) -> dict[str, Any]:
-        return self._loader.snapshot() | {"share": round(self._share, 4), "table": self._table}
+        return self._loader.snapshot() | {
+            "share": round(self._share, 4),
+            "share_unknown": False,
+            "table": self._table,
+        }
