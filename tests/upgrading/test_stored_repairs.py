@@ -1,89 +1,23 @@
 """The upgrade of a 1.3.0 instance with histories, previews, skipped rows, routine rules and Undo data."""
 
 import csv
-import json
-import subprocess
-import sys
-import tempfile
-from contextlib import contextmanager
-from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 
 from tests.jobs.pitr.conftest import make_source as make_source
 from tests.jobs.pitr.conftest import source as source
 from tests.jobs.pitr.streamed import run
-from tests.workers import CHECKOUT, SHORT, process_environment
+from tests.upgrading.instance import ACCOUNTS, installed, plans
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 RELEASE = "ce3faa94"
-ACCOUNTS = """
-CREATE TABLE {0} (id serial PRIMARY KEY, name text, plan text DEFAULT 'pro');
-INSERT INTO {0} (name) SELECT md5(n::text) FROM generate_series(1, 100) n
-"""
 POSTS = "CREATE TABLE posts (title text PRIMARY KEY, user_id int REFERENCES users)"
-
-
-@dataclass
-class Instance:
-    checkout: Path
-    environment: dict
-
-    def attempt(self, *arguments):
-        argv = [sys.executable, "manage.py", *arguments]
-        return subprocess.run(
-            argv, cwd=self.checkout, env=self.environment, capture_output=True, text=True, check=False
-        )
-
-    def run(self, *arguments):
-        done = self.attempt(*arguments)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    def result(self, *arguments):
-        return json.loads(self.run(*arguments, "--json").splitlines()[-1])
-
-    def preview(self, *options):
-        return self.result("repair", "shop", *options, "--preview")["id"]
-
-    def history(self, table):
-        """Return a history's job, and an option for each of its transactions."""
-        job = self.result("history", "shop", f"--table={table}", "--only=updated", "--only=deleted")
-        return job, [f"--transaction={entry['transaction']}" for entry in job["history"]["entries"]]
-
-    def protect(self):
-        self.run("pitr", "enable", "shop", "--no-drills")
-        self.run("pitr", "base-backup", "shop")
-
-    def upgrade(self):
-        self.checkout = CHECKOUT
-        assert "0056" in self.run("migrate")
-
-    @contextmanager
-    def working(self):
-        argv = [sys.executable, "manage.py", "runworker"]
-        with subprocess.Popen(argv, cwd=self.checkout, env=self.environment) as worker:
-            try:
-                yield
-            finally:
-                worker.terminate()
 
 
 @pytest.fixture
 def instance(check_out, empty_database, source):
-    with tempfile.TemporaryDirectory() as home:
-        Path(home).chmod(0o755)
-        environment = process_environment(**SHORT, DATABASE_URL=empty_database(), PGBR_HOME=home)
-        made = Instance(check_out(RELEASE), environment)
-        made.run("migrate")
-        made.run("user", "login-link")
-        made.run("database", "add", "shop", "--url", source.superuser_url("shop"))
+    with installed(check_out(RELEASE), empty_database(), source) as made:
         yield made
-
-
-def plans(source, table):
-    return dict(run(source, f"SELECT plan, count(*) FROM {table} GROUP BY 1"))
 
 
 def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, source):
