@@ -29,6 +29,7 @@ from pgbr.postgres.client.connection.session import Session, read_only_transacti
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.introspect.copy_progress import copied_fractions
 from pgbr.postgres.introspect.waiting_sessions import LockQueue, find_lock_queue
+from pgbr.util.threads import run_alongside
 
 CHECK_SECONDS = 5.0  # Shorter dumps need no extra connection.
 PATIENCE_SECONDS = 30.0  # before a wait is reported, and before a backup gives way to a queue
@@ -43,14 +44,8 @@ def watch_blocking(
 ) -> Iterator[None]:
     """Report whom the sessions with `application_name` block inside the block, and give way if allowed."""
     watcher = _Watcher(job, control, application_name, source)
-    done = threading.Event()
-    thread = threading.Thread(target=watcher.run, args=[done], name="pgbr-blocking-watch", daemon=True)
-    thread.start()
-    try:
+    with run_alongside(watcher.run, "pgbr-blocking-watch", exit_seconds=EXIT_SECONDS):
         yield
-    finally:
-        done.set()
-        thread.join(EXIT_SECONDS)
 
 
 def _has_spare_connections(session: Session) -> bool:

@@ -41,8 +41,13 @@ def map_ahead(compute: Callable[[Item], T], items: Iterable[Item], threads: int)
 
 
 @contextmanager
-def run_alongside(work: Callable[[threading.Event], None], name: str | None = None) -> Iterator[None]:
-    """Run `work(done)` in a daemon thread during the block. On exit, set `done` and wait for the thread."""
+def run_alongside(
+    work: Callable[[threading.Event], None], name: str | None = None, exit_seconds: float | None = None
+) -> Iterator[None]:
+    """Run `work(done)` in a daemon thread during the block.
+
+    On exit, set `done` and wait for the thread, for at most `exit_seconds` if given.
+    """
     done = threading.Event()
     thread = threading.Thread(target=work, args=[done], name=name, daemon=True)
     thread.start()
@@ -50,7 +55,7 @@ def run_alongside(work: Callable[[threading.Event], None], name: str | None = No
         yield
     finally:
         done.set()
-        thread.join()
+        thread.join(exit_seconds)
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from uuid import UUID
 
@@ -21,6 +21,7 @@ from pgbr.postgres.client.connection.deadline import SessionDeadline, disconnect
 from pgbr.postgres.client.connection.session import Session, as_login_role, backend_pid, terminate_sessions
 from pgbr.postgres.client.connection.settings import pin_settings
 from pgbr.postgres.client.errors import QueryFailed
+from pgbr.util.threads import run_alongside
 
 SessionFactory = Callable[[], Session]
 SessionWatcher = Callable[[Session], object]
@@ -141,10 +142,9 @@ def evict_connections(
     """
     blockers: list[str] = []
     pid = backend_pid(holder)
-    done = threading.Event()
     session = open_session()
 
-    def sweep() -> None:
+    def sweep(done: threading.Event) -> None:
         while not done.is_set():
             try:
                 blockers[:] = _terminate_others(session, databases, pid, spared)
@@ -152,16 +152,10 @@ def evict_connections(
                 return
             done.wait(POLL_SECONDS)
 
-    thread = threading.Thread(target=sweep, daemon=True)
-    try:
+    with closing(session):
         blockers[:] = _terminate_others(session, databases, pid, spared)
-        thread.start()
-        yield blockers
-    finally:
-        done.set()
-        if thread.ident is not None:
-            thread.join()
-        session.close()
+        with run_alongside(sweep):
+            yield blockers
 
 
 def _terminate_others(
