@@ -23,7 +23,12 @@ from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role, token_of, visible_to
 from jobs.catalog.backup_queries import annotate_backups
 from jobs.databases import editing
-from jobs.databases.conninfo import conninfo_for, last_check_failure, server_facts, tunnel_key_line
+from jobs.databases.conninfo import (
+    last_check_failure,
+    server_facts,
+    tunnel_key_line,
+    usable_conninfo,
+)
 from jobs.databases.registration import check_connection
 from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.models import Database, Storage
@@ -308,11 +313,8 @@ def _schedule_id(row: Database, name: str) -> str:
 
 
 def _server(row: Database) -> str | None:
-    try:
-        found = conninfo_for(row)
-    except (CannotDecrypt, InvalidConninfo):
-        return None
-    return f"{found.host_label}/{found.dbname}"
+    found = usable_conninfo(row)
+    return f"{found.host_label}/{found.dbname}" if found else None
 
 
 def _last_test(row: Database) -> dict[str, Any] | None:

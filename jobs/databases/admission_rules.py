@@ -11,15 +11,13 @@ import json
 from django.db import transaction
 from django.db.models import Q
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import usable_conninfo
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.queue.admission import Need, need_columns
-from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.errors import InvalidConninfo
 
 SERVER, TARGET = "server", "target"
 
@@ -29,9 +27,8 @@ def dump_needs(database: Database) -> list[Need]:
     limit = database.max_parallel
     if limit is None:
         return []
-    try:
-        conninfo = conninfo_for(database)
-    except (CannotDecrypt, InvalidConninfo):
+    conninfo = usable_conninfo(database)
+    if conninfo is None:
         return []  # The job reports the error when it runs.
     reason = f"Waiting for a dump on {conninfo.host_label} to end, and the concurrency limit is {limit}."
     return [Need(key=_key(SERVER, database.user_id, conninfo), limit=limit, reason=sanitize_text(reason))]

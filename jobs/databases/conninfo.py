@@ -69,6 +69,14 @@ def conninfo_for(database: Database) -> Conninfo:
     )
 
 
+def usable_conninfo(database: Database | None) -> Conninfo | None:
+    """Return the result of `conninfo_for`, or None if there is no database or its settings are unusable."""
+    try:
+        return conninfo_for(database) if database else None
+    except (CannotDecrypt, InvalidConninfo):
+        return None
+
+
 def parse_connection(
     url: str,
     *,

@@ -12,14 +12,13 @@ from django.db.utils import Error
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role, visible_to
-from jobs.databases.conninfo import conninfo_for, encrypt_url
+from jobs.databases.conninfo import conninfo_for, encrypt_url, usable_conninfo
 from jobs.databases.editing import unique_name
 from jobs.databases.registration import interactive_session
 from jobs.errors import NotFound, ServiceError
 from jobs.metadata.sql import fetch_rows
 from jobs.models import Database, MigrationJob, RestoreJob
 from jobs.runtime.request_limits import inspection_limit
-from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.url import parse_url
 from pgbr.postgres.client.errors import InvalidConninfo
@@ -119,11 +118,8 @@ def registered_names(owner: User, conninfo: Conninfo) -> dict[str, str]:
     """Return a user's registered databases on one server, as {name on the server: name in pgbr}."""
     known: dict[str, str] = {}
     for row in Database.objects.filter(user_id=owner.pk).select_related("user").order_by("created_at"):
-        try:
-            other = conninfo_for(row)
-        except (CannotDecrypt, InvalidConninfo):
-            continue
-        if other.server == conninfo.server:
+        other = usable_conninfo(row)
+        if other and other.server == conninfo.server:
             known.setdefault(other.dbname, row.name)
     return known
 

@@ -25,7 +25,7 @@ from jobs.access.roles import Role, require_role
 from jobs.catalog import deletion, expired_runs
 from jobs.catalog.expired_runs import ACCOUNT_DELETION_REASON
 from jobs.catalog.storage_rules import servers_using
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import usable_conninfo
 from jobs.errors import ServiceError
 from jobs.history.cancel import cancel_job
 from jobs.metadata.sql import delete_in_batches
@@ -37,8 +37,6 @@ from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import BackupCopy, CopyState, Origin, Storage, Upload, UsageSample
 from jobs.pitr.setup.connection_changes import forget_owned, release
 from jobs.pitr.setup.teardown import delete_stored
-from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.postgres.client.errors import InvalidConninfo
 
 REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.
 
@@ -315,7 +313,5 @@ def _leftover_databases(rows: QuerySet[Any]) -> list[LeftoverDatabase]:
 
 def _server_label(row: Any) -> str:
     database = row.target_database if isinstance(row, MigrationJob) else row.database
-    try:
-        return conninfo_for(database).host_label if database is not None else "its server"
-    except (CannotDecrypt, InvalidConninfo):
-        return "its server"
+    conninfo = usable_conninfo(database)
+    return conninfo.host_label if conninfo else "its server"

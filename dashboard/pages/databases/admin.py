@@ -30,7 +30,13 @@ from dashboard.pages.databases.forms import DatabaseForm
 from dashboard.pages.databases.tunnel_fields import TUNNEL_FIELDS
 from jobs.access.roles import person_of, visible_to
 from jobs.catalog.backup_queries import annotate_backups, good_backups
-from jobs.databases.conninfo import conninfo_for, last_check_failure, server_facts, tunnel_key_line
+from jobs.databases.conninfo import (
+    conninfo_for,
+    last_check_failure,
+    server_facts,
+    tunnel_key_line,
+    usable_conninfo,
+)
 from jobs.databases.editing import CERTIFICATES, CONNECTION, DISCOVERY, LIMITS
 from jobs.health.problems import Scope
 from jobs.health.protection import is_only_target, protections
@@ -107,10 +113,8 @@ def server_summary(database: Database) -> SafeString:
 
 
 def _connection_user(database: Database) -> str:
-    try:
-        return conninfo_for(database).user
-    except (CannotDecrypt, InvalidConninfo):
-        return ""
+    conninfo = usable_conninfo(database)
+    return conninfo.user if conninfo else ""
 
 
 def _queued_backups(database: Database) -> list[QueuedJob]:

@@ -26,7 +26,7 @@ from dashboard.pages.common.views import USER_ERRORS, report_errors
 from dashboard.pages.restore.forms import MODE_DESCRIPTIONS
 from dashboard.pages.restore.selected_tables import new_table_name
 from dashboard.pages.restore.switch_over import switch_over_page
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import usable_conninfo
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import DeletionSelection
 from jobs.kinds import REFRESH
@@ -35,8 +35,6 @@ from jobs.models.history import DRILL, REPAIR
 from jobs.runtime.summaries import subject_of
 from jobs.undo import operations
 from jobs.undo.drop_copy import drop_copy, has_copy
-from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. Other tables are not changed."
@@ -405,10 +403,8 @@ def registration_url(row: RestoreJob | MigrationJob) -> str:
         return ""
     pk = row.database_id if isinstance(row, RestoreJob) else row.target_database_id
     database = Database.objects.filter(pk=pk).select_related("user").first() if pk else None
-    try:
-        if database is None or row.target_name in registered_names(database.user, conninfo_for(database)):
-            return ""
-    except (CannotDecrypt, InvalidConninfo):
-        return ""  # The connection is unusable.
+    conninfo = usable_conninfo(database)
+    if database is None or conninfo is None or row.target_name in registered_names(database.user, conninfo):
+        return ""
     page = reverse("admin:jobs_database_discover", args=[database.pk])
     return f"{page}?{urlencode({'name': row.target_name})}"

@@ -18,12 +18,10 @@ from dashboard.pages.restore.forms import DestinationForm
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import usable_conninfo
 from jobs.models import BackupJob, Database, Upload
 from jobs.models.history import BASE_BACKUPS, Proof
 from jobs.models.scope_queries import explain_choice, preferred
-from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.postgres.dump.scope import Scope
 
 SourceRow = BackupJob | Upload
@@ -172,10 +170,8 @@ def _as_dict(found: object) -> dict[str, Any]:
 
 def _host(database: Database | None) -> str:
     """Return the database's current host. A backup does not record the host that it came from."""
-    try:
-        return conninfo_for(database).host_label if database is not None else ""
-    except (CannotDecrypt, InvalidConninfo):
-        return ""
+    conninfo = usable_conninfo(database)
+    return conninfo.host_label if conninfo else ""
 
 
 @dataclass(frozen=True)
