@@ -100,10 +100,6 @@ class EndpointForm(forms.Form):
             self.data = with_values(self.data, {self.add_prefix("url"): "", self.add_prefix("kept"): token})
 
 
-class SourceForm(EndpointForm):
-    field_order = ["database", "url", "kept"]
-
-
 class MigrationTargetForm(EndpointForm, DestinationForm):
     way = forms.ChoiceField(
         label=TRANSFER_LABEL,

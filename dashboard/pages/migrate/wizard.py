@@ -13,9 +13,9 @@ from dashboard.pages.common.option_form import initial_values
 from dashboard.pages.common.option_labels import STAGED, STREAM
 from dashboard.pages.migrate.forms import (
     EXCLUDED_DUMP_OPTIONS,
+    EndpointForm,
     MigrationDumpForm,
     MigrationTargetForm,
-    SourceForm,
 )
 from dashboard.pages.restore.base_wizard import (
     BaseWizard,
@@ -50,7 +50,7 @@ class MigrationWizard(BaseWizard):
     def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
         values = initial or {}
         return {
-            "source": SourceForm(self.request, data, prefix="source", initial=values.get("source")),
+            "source": EndpointForm(self.request, data, prefix="source", initial=values.get("source")),
             "target": MigrationTargetForm(self.request, data, prefix="target", initial=values.get("target")),
             "options": RestoreOptionsForm(data, initial=values.get("options"), only=OFFERED_RESTORE_OPTIONS),
             "dump": MigrationDumpForm(data, prefix="dump", initial=values.get("dump")),

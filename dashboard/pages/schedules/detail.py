@@ -11,8 +11,8 @@ from django.utils import timezone
 from dashboard.pages.backups.detail import describe_copy
 from dashboard.pages.common.base import OwnedAdmin
 from dashboard.pages.common.option_labels import with_labels
+from dashboard.pages.common.views import render_page
 from dashboard.pages.schedules import columns, retention
-from dashboard.pages.schedules.helpers import render_schedule_page
 from dashboard.pages.schedules.timing import PREVIEW_RUNS, TimingPreview
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.offsite import backups_without_offsite_copy
@@ -45,7 +45,6 @@ def detail_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
     context = _history_context(schedule) | {
         "original": schedule,
         "schedule": schedule,
-        "health": health,
         "badges": columns.render_badges(schedule, health),
         "problems": [*columns.problem_badges(schedule, health), *_encryption_notices(schedule)],
         "next_run": columns.format_next_run(schedule),
@@ -63,7 +62,7 @@ def detail_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
         "offsite_notice": _offsite_notice(health),
         "ping_urls": urls_by_kind(schedule),
     }
-    return render_schedule_page(owner, request, "detail.html", schedule.name, **context)
+    return render_page(owner, request, "schedules/detail.html", schedule.name, **context)
 
 
 def upcoming_runs(schedule: Schedule) -> TimingPreview | None:

@@ -19,9 +19,10 @@ from django.utils import timezone
 
 from dashboard.pages.backups.forms import DumpForm
 from dashboard.pages.common.base import OwnedAdmin, current_user, requested_row
+from dashboard.pages.common.views import render_page
 from dashboard.pages.schedules import form_set, retention
 from dashboard.pages.schedules.form_set import FormFactory, InitialValues, ScheduleForms, initial_from_plan
-from dashboard.pages.schedules.helpers import DETAIL_VIEW, USER_ERRORS, render_schedule_page
+from dashboard.pages.schedules.helpers import DETAIL_VIEW, USER_ERRORS
 from dashboard.pages.schedules.timing import TimingForm, format_in_zone
 from jobs.databases.editing import unique_name
 from jobs.errors import ConfirmationRequired, InvalidValue
@@ -221,7 +222,7 @@ class ScheduleEditor:
             "no_database": not self.factory.databases.exists(),
             "invalid": parts.has_errors,
         }
-        return render_schedule_page(self.owner, self.request, "edit.html", title, **(shown | context))
+        return render_page(self.owner, self.request, "schedules/edit.html", title, **(shown | context))
 
 
 def _next_run_message(saved: Schedule) -> str:

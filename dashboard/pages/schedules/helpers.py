@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.contrib.admin.options import ModelAdmin
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.utils.http import url_has_allowed_host_and_scheme
 
@@ -22,13 +20,6 @@ DETAIL_VIEW = "admin:schedules_schedule_change"
 
 def schedule_url(step: str, schedule_id: Any) -> str:
     return reverse(f"admin:schedules_schedule_{step}", args=[schedule_id])
-
-
-def render_schedule_page(
-    owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
-) -> TemplateResponse:
-    path = f"schedules/{template}"
-    return views.render_site_page(request, path, title, opts=owner.opts, **context)
 
 
 def redirect_back(request: HttpRequest, fallback: str) -> HttpResponseBase:
