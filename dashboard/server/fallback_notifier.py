@@ -30,14 +30,13 @@ def stop_watching() -> None:
     _stop.set()
 
 
-def notify_if_no_upkeep() -> bool:
-    """Collect and send notifications if no upkeep process is alive, and return whether it did."""
+def notify_if_no_upkeep() -> None:
+    """Collect and send notifications if no upkeep process is alive."""
     if live_workers(UPKEEP).exists():
-        return False
+        return
     outbox.collect_job_events()
     outbox.collect_problems()
     outbox.send_due()
-    return True
 
 
 def _run() -> None:

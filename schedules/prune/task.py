@@ -165,13 +165,12 @@ def _keep_unscheduled_copies() -> None:
 
 
 @transaction.atomic
-def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePolicies) -> int:
+def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePolicies) -> None:
     """Postpone by TRASH_DAYS the deletion of copies that expire only under new retention policies.
 
-    Pending deletions of copies that the new policies keep are cancelled. Returns the number of copies given
-    this grace period. Call this in the transaction that changes the schedule.
+    Pending deletions of copies that the new policies keep are cancelled. Call this in the transaction that
+    changes the schedule.
     """
-    waiting = 0
     mine = BackupJob.objects.filter(schedule_id=schedule.id, status=Status.COMPLETED)
     list(deletion.in_lock_order(mine).values_list("id"))  # Lock the backups so that none is pinned meanwhile.
     for storage_id in storage_ids_with_copies(schedule.id):
@@ -184,8 +183,7 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
             chosen = candidate_copies(schedule.id).filter(backup_id__in=newly, backup__pinned=False)
             until = Now() + timedelta(days=settings.TRASH_DAYS)
             good = here.filter(id__in=chosen.values("id"), state=CopyState.GOOD)
-            waiting += good.update(delete_after=until)
-    return waiting
+            good.update(delete_after=until)
 
 
 def postpone_unpinned(backup: BackupJob) -> None:

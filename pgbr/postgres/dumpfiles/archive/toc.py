@@ -126,11 +126,6 @@ class Toc:
         return tuple(sorted({entry.tablespace for entry in self.entries if entry.tablespace}))
 
     @cached_property
-    def relations(self) -> int:
-        """Return the number of tables, views and sequences of all kinds."""
-        return sum(entry.kind in RELATIONS for entry in self.entries)
-
-    @cached_property
     def lockable(self) -> int:
         """Return a generous estimate of the locks that a single-transaction restore holds at its end."""
         return sum(
@@ -144,10 +139,6 @@ class Toc:
         """Whether the archive has table data but no definitions that create tables."""
         kinds = {entry.kind for entry in self.entries}
         return "TABLE DATA" in kinds and not kinds & {"TABLE", "EXTENSION"}
-
-    @cached_property
-    def large_objects(self) -> bool:
-        return any(entry.kind in LARGE_OBJECTS for entry in self.entries)
 
     def database(self) -> DatabaseProperties | None:
         """Return the properties in the DATABASE entry, or None if it is missing or malformed."""

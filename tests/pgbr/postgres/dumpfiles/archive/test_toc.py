@@ -12,7 +12,7 @@ import pytest
 
 from pgbr.postgres.client.errors import CorruptArchive, NewerArchive, PgToolsError, UnknownContent
 from pgbr.postgres.dumpfiles.archive.database_properties import DatabaseProperties
-from pgbr.postgres.dumpfiles.archive.toc import Toc, parse_toc
+from pgbr.postgres.dumpfiles.archive.toc import RELATIONS, Toc, parse_toc
 from tests import servers
 from tests.pgbr.postgres.dumpfiles.archive import forge
 from tests.pgbr.postgres.dumpfiles.archive.conftest import Dumps, MakeDumps
@@ -54,7 +54,8 @@ def assert_sample(toc: Toc) -> None:
     assert toc.owners() == {"app"}
     assert toc.grantees() == {"app", "sample reader"}
     assert toc.extensions() == ("citext", "pgcrypto")
-    assert (toc.tablespaces(), toc.relations, toc.large_objects) == ((), 19, True)
+    assert toc.tablespaces() == ()
+    assert sum(entry.kind in RELATIONS for entry in toc.entries) == 19
     assert toc.database() == DatabaseProperties("UTF8", "libc", "C.UTF-8", "C.UTF-8", "")
     sections = {entry.kind: entry.section for entry in toc.entries}
     assert (sections["TABLE"], sections["TABLE DATA"], sections["BLOBS"]) == ("pre-data", "data", "data")
