@@ -16,6 +16,7 @@ from psycopg import sql
 
 from pgbr.embedded import server as embedded
 from pgbr.embedded.home import Connection
+from pgbr.postgres.client.connection.session import fetch_value
 
 ROLE = "pgbr_demo"
 SOURCE, COPY = "pgbr_demo", "pgbr_demo_copy"
@@ -52,10 +53,10 @@ def prepare_server(home: Path) -> Iterator[DemoServer]:
     """
     server = DemoServer(embedded.superuser(home), secrets.token_urlsafe(24))
     with connect(server.superuser) as session:
-        if _fetch_value(session, "SELECT pg_try_advisory_lock(%s)", LOCK_KEY) is not True:
+        if fetch_value(session, "SELECT pg_try_advisory_lock(%s)", LOCK_KEY) is not True:
             raise DemoFailed("Another demo is running on this instance. Wait for it to finish.")
         _create_role(session, server.password)
-        if _fetch_value(session, COMMENT_SQL, SOURCE) != COMPLETE_COMMENT:
+        if fetch_value(session, COMMENT_SQL, SOURCE) != COMPLETE_COMMENT:
             _create_database(session, SOURCE)
             with connect(server.role_connection(SOURCE)) as sample:
                 sample.execute(SCRIPT.read_bytes())
@@ -66,7 +67,7 @@ def prepare_server(home: Path) -> Iterator[DemoServer]:
 
 def database_exists(server: DemoServer, name: str) -> bool:
     with connect(server.superuser) as session:
-        return _fetch_value(session, OWNER_SQL, name) is not None
+        return fetch_value(session, OWNER_SQL, name) is not None
 
 
 def revoke_public(server: DemoServer, name: str) -> None:
@@ -81,14 +82,14 @@ def connect(connection: Connection) -> Session:
 
 def _create_role(session: Session, password: str) -> None:
     encrypted = session.pgconn.encrypt_password(password.encode(), ROLE.encode(), b"scram-sha-256").decode()
-    if _fetch_value(session, "SELECT 1 FROM pg_roles WHERE rolname = %s", ROLE) is None:
+    if fetch_value(session, "SELECT 1 FROM pg_roles WHERE rolname = %s", ROLE) is None:
         session.execute(_compose("CREATE ROLE {}", ROLE))
     alter_role = "ALTER ROLE {} LOGIN NOSUPERUSER CREATEDB NOCREATEROLE PASSWORD {}"
     session.execute(_compose(alter_role, ROLE, sql.Literal(encrypted)))
 
 
 def _require_demo_owner(session: Session, name: str) -> None:
-    owner = _fetch_value(session, OWNER_SQL, name)
+    owner = fetch_value(session, OWNER_SQL, name)
     if owner not in (None, ROLE):
         raise DemoFailed(f"Database {name} on the embedded server belongs to {owner}, so it was not changed.")
 
@@ -102,8 +103,3 @@ def _create_database(session: Session, name: str) -> None:
 
 def _compose(statement: str, name: str, *others: sql.Composable) -> sql.Composed:
     return sql.SQL(statement).format(sql.Identifier(name), *others)
-
-
-def _fetch_value(session: Session, query: str, parameter: object) -> object:
-    row = session.execute(query.encode(), [parameter]).fetchone()
-    return row[0] if row else None

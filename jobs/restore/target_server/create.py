@@ -13,7 +13,7 @@ from psycopg import sql
 
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.connection.session import Session, fetch_value
 from pgbr.postgres.introspect.server import PROVIDERS
 from pgbr.util.text import quote_identifier
 
@@ -131,8 +131,7 @@ def _change_owner(session: Session, name: str, owner: str) -> str:
     try:
         with session.transaction():
             session.execute(statement)
-            row = session.execute(HAS_OWNER_PRIVILEGES, [name]).fetchone()
-            owns = bool(row and row[0])
+            owns = bool(fetch_value(session, HAS_OWNER_PRIVILEGES, name))
             if not owns:
                 raise psycopg.Rollback
     except psycopg.errors.OperationalError:
@@ -186,8 +185,7 @@ def is_half_dropped(session: Session, name: str) -> bool:
     An invalid database can only be dropped. See DATCONNLIMIT_INVALID_DB in PostgreSQL's
     catalog/pg_database.h.
     """
-    row = session.execute(HALF_DROPPED, [name]).fetchone()
-    return bool(row and row[0])
+    return bool(fetch_value(session, HALF_DROPPED, name))
 
 
 def drop_database(session: Session, name: str) -> None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any
 
-from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, fetch_value, read_only_transaction
 from pgbr.postgres.client.error_messages import GRANT_HINT, LARGE_OBJECT_HINT, ROW_SECURITY_HINT
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.selected_objects import FROM, Condition, dumped_relations, relations_with_rows
@@ -49,7 +48,7 @@ def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
     `QueryFailed` on a database error.
     """
     with read_only_transaction(conn):
-        if _fetch_value(conn, SUPERUSER):
+        if fetch_value(conn, SUPERUSER):
             return []
         found = _describe_denied(conn, "USAGE on schema {}", _denied_schemas(flags))
         found += _describe_denied(conn, "SELECT on table {}", _denied_tables(flags))
@@ -57,9 +56,9 @@ def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
         if not flags.enable_row_security:
             phrase = "BYPASSRLS for table {}, which has row security"
             found += _describe_denied(conn, phrase, _row_security_tables(flags))
-        if flags.dumps_large_objects() and (count := _fetch_value(conn, LARGE_OBJECTS)):
+        if flags.dumps_large_objects() and (count := fetch_value(conn, LARGE_OBJECTS)):
             found.append(f"SELECT on {count} large objects")
-        if not flags.no_subscriptions and (count := _fetch_value(conn, SUBSCRIPTIONS)):
+        if not flags.no_subscriptions and (count := fetch_value(conn, SUBSCRIPTIONS)):
             found.append(f"superuser, for {count} subscriptions that would otherwise be omitted")
     return found
 
@@ -108,8 +107,3 @@ def _row_security_tables(flags: DumpFlags) -> Condition:
 def _describe_denied(conn: Session, phrase: str, query: Condition) -> list[str]:
     names = [name for (name,) in conn.execute(*query)]
     return [phrase.format(name) for name in first_of(names, MAX_NAMES_SHOWN, "… and {} more")]
-
-
-def _fetch_value(conn: Session, query: str) -> Any:
-    row = conn.execute(query).fetchone()
-    return row[0] if row else None

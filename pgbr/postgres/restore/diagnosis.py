@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.client.connection.session import Session, fetch_value, read_only_transaction
 from pgbr.postgres.client.server_errors import ErrorFacts, quoted_names
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.grants import parse_grantees
@@ -52,13 +50,13 @@ def diagnose(conn: Session, toc: Toc, entry: Entry, facts: ErrorFacts, flags: Re
             conn.execute("SELECT set_config('role', %s, true)", [flags.role])
         names = quoted_names(facts.message)
         roles = {entry.owner, *parse_grantees(entry.kind, entry.definition)} & set(names)
-        if any(not _value(conn, ROLE_EXISTS, role) for role in roles):
+        if any(not fetch_value(conn, ROLE_EXISTS, role) for role in roles):
             return Cause.MISSING_ROLE
         denial = cause_of_denial(facts.statement)
         if denial is Cause.EXTENSION:
             return denial
         if denial not in (None, Cause.NOT_OWNER):
-            return None if _value(conn, IS_SUPERUSER) else denial
+            return None if fetch_value(conn, IS_SUPERUSER) else denial
         if entry.kind == "TABLE DATA":
             return _diagnose_rows(conn, entry, names, flags)
         tables = [toc.by_id[one] for one in entry.depends_on if one in toc.by_id]
@@ -69,12 +67,12 @@ def diagnose(conn: Session, toc: Toc, entry: Entry, facts: ErrorFacts, flags: Re
 
 
 def _diagnose_rows(conn: Session, entry: Entry, names: list[str], flags: RestoreFlags) -> Cause | None:
-    may_insert = _value(conn, MAY_INSERT, entry.schema, entry.name)
+    may_insert = fetch_value(conn, MAY_INSERT, entry.schema, entry.name)
     if may_insert is None:  # A table that the restore created may have been rolled back.
         return None if flags.restores_definitions else Cause.MISSING_OBJECT
     if not may_insert:
         return Cause.NOT_OWNER
-    return BY_CONSTRAINT_TYPE.get(_value(conn, CONSTRAINT_TYPE, entry.schema, entry.name, names))
+    return BY_CONSTRAINT_TYPE.get(fetch_value(conn, CONSTRAINT_TYPE, entry.schema, entry.name, names))
 
 
 def _diagnose_definition(conn: Session, entry: Entry, facts: ErrorFacts, flags: RestoreFlags) -> Cause | None:
@@ -85,22 +83,22 @@ def _diagnose_definition(conn: Session, entry: Entry, facts: ErrorFacts, flags: 
         # A rollback brings back what `--clean` dropped.
         if not flags.clean and _bare_name(entry) in names and _owns(conn, entry) is not None:
             return Cause.OBJECT_EXISTS
-        if entry.kind == "SCHEMA" and not _value(conn, MAY_CREATE_SCHEMAS):
+        if entry.kind == "SCHEMA" and not fetch_value(conn, MAY_CREATE_SCHEMAS):
             return Cause.CANNOT_CREATE
-        may_create = _value(conn, MAY_CREATE_IN_SCHEMA, entry.schema)
+        may_create = fetch_value(conn, MAY_CREATE_IN_SCHEMA, entry.schema)
         if may_create is False:
             return Cause.CANNOT_CREATE
         if may_create is None and entry.schema in names:
             return Cause.MISSING_OBJECT
     qualified = [name for name in names if "." in name and name in entry.definition]
-    if any(_value(conn, OWNS_OBJECT, *name.split(".", 1)) is None for name in qualified):
+    if any(fetch_value(conn, OWNS_OBJECT, *name.split(".", 1)) is None for name in qualified):
         return Cause.MISSING_OBJECT
     return None
 
 
 def _owns(conn: Session, entry: Entry) -> bool | None:
     """Return whether the role owns the entry's object, or None if there is no such object."""
-    owns: bool | None = _value(conn, OWNS_OBJECT, entry.schema, _bare_name(entry))
+    owns: bool | None = fetch_value(conn, OWNS_OBJECT, entry.schema, _bare_name(entry))
     return owns
 
 
@@ -108,8 +106,3 @@ def _bare_name(entry: Entry) -> str:
     """Return an object's name, without the argument types of a routine."""
     is_routine = entry.kind in ("FUNCTION", "PROCEDURE", "AGGREGATE")
     return entry.name.partition("(")[0] if is_routine else entry.name
-
-
-def _value(conn: Session, query: str, *values: object) -> Any:
-    row = conn.execute(query, values).fetchone()
-    return row[0] if row else None

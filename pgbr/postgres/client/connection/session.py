@@ -65,6 +65,12 @@ def allow_any_names(conn: Session) -> None:
         conn.execute("SET LOCAL client_encoding = SQL_ASCII")
 
 
+def fetch_value(conn: Session, query: str, *values: object) -> Any:
+    """Return the first column of a query's first row, or None if there is no row."""
+    row = conn.execute(query, values or None).fetchone()
+    return row[0] if row else None
+
+
 def backend_pid(conn: Session) -> int:
     """Ask the server for the session's process id. Poolers and proxies invent the one in `conn.info`."""
     (pid,) = conn.execute(BACKEND_PID).fetchone() or (0,)
