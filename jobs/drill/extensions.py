@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Any
 
 import psycopg
@@ -13,7 +12,7 @@ from psycopg import sql
 
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.contents import Contents
-from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
+from pgbr.postgres.dumpfiles.archive.sql_tokens import extension_schema
 from pgbr.postgres.fingerprint import Fingerprint
 
 # Their versions do not follow PostgreSQL's, so the source can have a newer one than the drill.
@@ -86,7 +85,7 @@ def source_extensions(
     known = {name: str(schemas.get(name, "public")) for name in versions.keys() - {"plpgsql"}}
     if contents.toc is not None:
         listed = [entry for entry in contents.toc.entries if entry.kind == "EXTENSION"]
-        dumped = {entry.name: _schema_of(entry.definition) for entry in listed}
+        dumped = {entry.name: extension_schema(entry.definition) or "public" for entry in listed}
     elif selective:
         dumped = _recorded_extensions(known, recorded)
     else:
@@ -105,11 +104,6 @@ def _recorded_extensions(known: Mapping[str, str], recorded: Fingerprint | None)
         return {}
     names = recorded.kinds["extension"].named
     return {name: schema for name, schema in known.items() if name in names}
-
-
-def _schema_of(definition: str) -> str:
-    pairs = pairwise(leading_tokens(definition))
-    return next((name.value for word, name in pairs if word.keyword == "SCHEMA"), "public")
 
 
 def _get_section(database: Mapping[str, Any], name: str) -> dict[str, Any]:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any
 
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.contents import Contents
-from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
+from pgbr.postgres.dumpfiles.archive.sql_tokens import extension_schema
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.scope import restore_scope
 
@@ -92,19 +91,14 @@ class Source:
             included = not flags.schemas or extension.schema in flags.schemas
             rows = flags.restores_rows and included and not excluded
         creation = kinds.get("EXTENSION")
-        return Usage(creation is not None, rows, _schema_of(creation.definition) if creation else "")
+        return Usage(creation is not None, rows, extension_schema(creation.definition) if creation else "")
 
     def _script_usage(self, extension: Extension, *, listed: bool) -> Usage | None:
         head = self.contents.plain_head
         if creation := extension.creation.search(head):
             changes = ROLE_CHANGE.findall(head, 0, creation.end())
             resets_role = bool(changes) and changes[-1].upper() == b"RESET"
-            return Usage(True, True, _schema_of(creation[0].decode(errors="replace")), resets_role)
+            return Usage(True, True, extension_schema(creation[0].decode(errors="replace")), resets_role)
         if listed:
             return Usage(True, True, self.recorded("extension_schemas", extension))
         return Usage(False, True, "") if extension.loading.search(head) else None
-
-
-def _schema_of(creation: str) -> str:
-    pairs = pairwise(leading_tokens(creation))
-    return next((name.value for word, name in pairs if word.keyword == "SCHEMA"), "")

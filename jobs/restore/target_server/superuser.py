@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
-from itertools import pairwise
 
 import psycopg
 from psycopg import sql
@@ -16,7 +15,7 @@ from psycopg import sql
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import Entry
-from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
+from pgbr.postgres.dumpfiles.archive.sql_tokens import extension_schema, leading_tokens
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.script.superuser import EXTENSION_REFUSED, INCONCLUSIVE, REFUSED, ScriptSkips
 from pgbr.postgres.introspect.target import list_foreign_objects
@@ -161,8 +160,7 @@ def _require_allowed(skips: Skips, flags: RestoreFlags) -> None:
 def _is_extension_refused(session: Session, entry: Entry) -> bool:
     """Try to create an extension. It stays until the transaction ends, because later ones may need it."""
     statement = sql.SQL("CREATE EXTENSION IF NOT EXISTS {}").format(sql.Identifier(entry.name))
-    pairs = pairwise(leading_tokens(entry.definition))
-    if schema := next((name.value for word, name in pairs if word.keyword == "SCHEMA"), ""):
+    if schema := extension_schema(entry.definition):
         if session.execute(HAS_SCHEMA, [schema]).fetchone() is None:
             creation = sql.SQL("CREATE SCHEMA {}").format(sql.Identifier(schema))
             _is_refused(session, creation, REFUSED)

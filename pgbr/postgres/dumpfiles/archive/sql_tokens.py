@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from typing import NamedTuple
 
 from pgbr.postgres.dumpfiles.archive import cancellation
@@ -75,3 +76,9 @@ def split_statements(tokens: Iterable[Token], *, keep_unterminated: bool) -> Ite
             statement.append(token)
     if keep_unterminated:
         yield statement
+
+
+def extension_schema(creation: str) -> str:
+    """Return the schema that a CREATE EXTENSION statement names, or "" if it names none."""
+    pairs = pairwise(leading_tokens(creation))
+    return next((name.value for word, name in pairs if word.keyword == "SCHEMA"), "")
