@@ -9,7 +9,7 @@ from typing import Any
 from django.contrib.auth.models import User
 
 from jobs.databases.conninfo import conninfo_for
-from jobs.errors import InvalidValue, NotFound
+from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname
 from jobs.models import BackupJob, Database, PitrServer, Upload
 from jobs.pitr.older_servers import find_target
@@ -102,10 +102,8 @@ def build_recovery(
     if source_database == "":  # It is usually an unset variable.
         raise InvalidValue("source_database", "The name of the source database must not be empty.")
     at, warnings = (moment.at, moment.warnings) if moment else (None, ())
-    try:
+    with as_invalid_value("before", NotFound):
         server, point = find_target(server, at, before, notify)
-    except NotFound as error:
-        raise InvalidValue("before", str(error)) from error
     flags = dict(choices.flags)
     in_options = flags.pop("source_database", "")
     source = source_database or in_options

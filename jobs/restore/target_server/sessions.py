@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from uuid import UUID
 
 import psycopg
 
@@ -21,6 +20,7 @@ from pgbr.postgres.client.connection.deadline import SessionDeadline, disconnect
 from pgbr.postgres.client.connection.session import Session, as_login_role, backend_pid, terminate_sessions
 from pgbr.postgres.client.connection.settings import pin_settings
 from pgbr.postgres.client.errors import QueryFailed
+from pgbr.util.text import uuid_or_none
 from pgbr.util.threads import run_alongside
 
 SessionFactory = Callable[[], Session]
@@ -279,9 +279,8 @@ def terminate_stale_sessions(session: Session, name: str, own: str, pids: list[i
 
 
 def _is_orphaned_writer(application: str) -> bool:
-    try:
-        job_id = UUID(application.removeprefix("pgbr/"))
-    except ValueError:
+    job_id = uuid_or_none(application.removeprefix("pgbr/"))
+    if job_id is None:
         return False
     if RestoreJob.objects.filter(id=job_id).exists():
         return True

@@ -22,6 +22,7 @@ from pgbr.postgres.servers import postmaster
 from pgbr.postgres.servers.free_port import port_is_free
 from pgbr.postgres.servers.os_user import Account
 from pgbr.postgres.servers.server_tools import ClusterError, ServerTools, error_output
+from pgbr.util.text import quote_identifier
 
 # A socket path is limited to 107 bytes on Linux and 103 on macOS. The file name uses 15 of them.
 MAX_SOCKET_DIR_BYTES = 88
@@ -159,7 +160,7 @@ class Cluster:
 
     def set_password(self, role: str, password: str) -> None:
         """Set a role's password in single-user mode, without the old one. The server must be stopped."""
-        statement = f"ALTER ROLE {_double_quote(role)} PASSWORD {_single_quote(password)};\n"
+        statement = f"ALTER ROLE {quote_identifier(role)} PASSWORD {_single_quote(password)};\n"
         self._clear_leftovers()
         result = self._run("postgres", "--single", "-D", str(self.data), "postgres", stdin=statement)
         if result.returncode != 0 or "ERROR:" in result.stderr:
@@ -198,7 +199,7 @@ class Cluster:
         options = {
             "port": str(port),
             "listen_addresses": self._addresses,
-            "unix_socket_directories": _double_quote(str(self.run)),
+            "unix_socket_directories": quote_identifier(str(self.run)),
             "unix_socket_permissions": "0700",
         }
         return " ".join(f"-c {shlex.quote(f'{name}={value}')}" for name, value in options.items())
@@ -265,10 +266,6 @@ class Cluster:
 
 def _single_quote(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
-
-
-def _double_quote(text: str) -> str:
-    return '"' + text.replace('"', '""') + '"'
 
 
 def _usable_socket_dir(run: Path, account: Account | None) -> Path:
