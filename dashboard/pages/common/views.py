@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from itertools import islice
 from typing import Any
 
+from django.conf import settings
 from django.contrib import messages
 from django.contrib.admin import site
 from django.contrib.admin.options import ModelAdmin
@@ -70,6 +72,19 @@ def report_errors(request: HttpRequest) -> Iterator[None]:
         yield
     except USER_ERRORS as error:
         messages.error(request, with_labels(str(error)))
+
+
+def remember_dismissal(response: HttpResponseBase, cookie: str, duration: timedelta, path: str = "/") -> None:
+    """Set the cookie that hides a dismissed notice in this browser, on the pages under `path`."""
+    response.set_cookie(
+        cookie,
+        "dismissed",
+        max_age=duration,
+        path=path,
+        secure=settings.SESSION_COOKIE_SECURE,
+        httponly=True,
+        samesite="Lax",
+    )
 
 
 def ids_url(view: str, rows: QuerySet[Any]) -> str:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from django.conf import settings
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import reverse
 
 from dashboard.pages.common.base import current_user
+from dashboard.pages.common.views import remember_dismissal
 from jobs.models import Database
 from schedules.locks.status import UNLOCKED, database_locks
 
@@ -32,15 +32,7 @@ def dismiss_note(request: HttpRequest, database: Database) -> HttpResponseBase:
     """Hide the note in this browser. The cookie's path limits that to this database."""
     page = reverse("admin:jobs_database_overview", args=[database.pk])
     response = redirect(page)
-    response.set_cookie(
-        _cookie(request),
-        "dismissed",
-        max_age=DISMISSED_FOR,
-        path=page,
-        secure=settings.SESSION_COOKIE_SECURE,
-        httponly=True,
-        samesite="Lax",
-    )
+    remember_dismissal(response, _cookie(request), DISMISSED_FOR, path=page)
     return response
 
 

@@ -7,7 +7,6 @@ from datetime import date
 from typing import Any, TypeVar, cast
 from uuid import UUID
 
-from django.conf import settings
 from django.contrib import messages
 from django.contrib.admin.views.decorators import staff_member_required
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, HttpResponseRedirect
@@ -19,6 +18,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from dashboard.monitoring import queries
 from dashboard.pages.common.base import current_user
+from dashboard.pages.common.views import remember_dismissal
 from dashboard.pages.databases.actions import describe_destination
 from dashboard.pages.overview import checklist, page
 from dashboard.pages.overview.daily_history import backup_list_url, last_days
@@ -83,14 +83,7 @@ def backups_of_day(request: HttpRequest, database_id: UUID, day: str = "") -> Ht
 def dismiss_checklist(request: HttpRequest) -> HttpResponseBase:
     """Hide the setup checklist in this browser. The cookie lasts as long as the checklist could be shown."""
     response = redirect("admin:index")
-    response.set_cookie(
-        checklist.dismissal_cookie(current_user(request)),
-        "dismissed",
-        max_age=checklist.MAX_AGE,
-        secure=settings.SESSION_COOKIE_SECURE,
-        httponly=True,
-        samesite="Lax",
-    )
+    remember_dismissal(response, checklist.dismissal_cookie(current_user(request)), checklist.MAX_AGE)
     return response
 
 
