@@ -99,7 +99,7 @@ class _Run:
         self.where = RowFilter(session, plan.tables, plan.narrowings, "--where")
         self.where_new = RowFilter(session, plan.tables, plan.new_narrowings, "--where-new")
         self.filter = BatchFilter(session, plan, self.where)
-        self.unchecked = [] if plan.exact_values else [self.where, self.where_new]
+        self.unchecked = [] if plan.selection.exact_values else [self.where, self.where_new]
 
     def compare(self) -> Comparison:
         if any(conditions.check.may_trim() for conditions in self.unchecked):
@@ -326,14 +326,7 @@ class _TableComparer:
         self.warnings += live_table.partition_warnings(self.live, self.counts.without_partition)
         if self.counts.written:
             add_referring(
-                self.session,
-                self.live,
-                [one.live.table.oid for one in self.plan.tables],
-                self.changes,
-                self.plan.dump,
-                needs_keys=True,
-                is_narrowed=bool(self.plan.narrowings),
-                has_updates=False,
+                self.session, self.live, self.plan, self.changes, needs_keys=True, has_updates=False
             )
             names = [column.name for column in self.table.changes.columns]
             with self._reading_live():

@@ -39,19 +39,22 @@ WHERE %s::oid IN (inhrelid, inhparent) AND NOT c.relispartition
 
 @dataclass(frozen=True)
 class RepairPlan:
-    """`restores_columns` is false if the repair inserts missing rows.
+    """`narrowings` are for the old rows, and `new_narrowings` for those that the mistake wrote.
 
-    `narrowings` are for the old rows, and `new_narrowings` for those that the mistake wrote. In both, parents
-    come first. `exact_values` is the selection's.
+    In both, parents come first.
     """
 
     dump: DumpedTables
     tables: list[ComparedTable]
-    restores_columns: bool
+    selection: RepairSelection
     narrowings: list[Narrowing]
     new_narrowings: list[Narrowing]
     warnings: list[str]
-    exact_values: bool
+
+    @property
+    def restores_columns(self) -> bool:
+        """False if the repair inserts missing rows."""
+        return bool(self.selection.columns)
 
     def sizes(self, session: Session) -> dict[int, int]:
         """Return the estimated bytes of each table's old rows, by OID."""
@@ -95,15 +98,7 @@ def plan_repair(
         present[table.live.table] = [name for name, column in table.types.items() if column.number]
     narrowings = plan_narrowing(selection.where, columns, references, "--where")
     new_narrowings = plan_narrowing(selection.where_new, present, [], "--where-new")
-    return RepairPlan(
-        dump,
-        tables,
-        bool(selection.columns),
-        narrowings,
-        new_narrowings,
-        planner.warnings,
-        selection.exact_values,
-    )
+    return RepairPlan(dump, tables, selection, narrowings, new_narrowings, planner.warnings)
 
 
 def require_known_columns(selection: RepairSelection, tables: list[ComparedTable]) -> None:

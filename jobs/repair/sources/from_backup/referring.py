@@ -6,12 +6,11 @@ A cascade is not the only way, because many ORMs delete the children themselves.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection
 
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.tables.catalog import Description, describe
 from jobs.repair.engine.tables.links import referring_by_name, referring_tables
-from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
+from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.restore.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.patterns import name_pattern
@@ -47,24 +46,24 @@ ITSELF = (
 def add_referring(
     session: Session,
     live: Description,
-    selected: Collection[int],
+    plan: RepairPlan,
     changes: Changes,
-    dump: DumpedTables,
     *,
     needs_keys: bool,
-    is_narrowed: bool,
     has_updates: bool,
 ) -> None:
     """Add the tables that refer to `live` to `changes`, with warnings.
 
-    `selected` has the OIDs of the repair's tables. If it `has_updates`, it restores their references too.
+    If the repair `has_updates`, it restores the references of its own tables too.
     """
+    selected = [table.live.table.oid for table in plan.tables]
+    is_narrowed = bool(plan.narrowings)
     found: dict[str, list[str]] = defaultdict(list)
 
     def add(text: str, schema: str, name: str) -> None:
         """Keep apart the tables for which the whole repair would be refused."""
         tables = queries.find_tables(session, [(schema, name)]) if needs_keys else []
-        if dump.lacks((schema, name)):
+        if plan.dump.lacks((schema, name)):
             text = ABSENT
         elif not all(describe(session, table).key for table in tables):
             text = KEYLESS

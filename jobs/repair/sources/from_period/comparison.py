@@ -47,6 +47,7 @@ def compare_period(
 ) -> Changes:
     """Write the files of rows into the new directory `folder`. The caller saves them, and rolls back."""
     session, repair = transaction.session, plan.repair
+    kinds = repair.selection.kinds
     session.execute("SET LOCAL jit = off")
     folder.mkdir()
     # An invalid condition is reported before the slow part.
@@ -76,16 +77,15 @@ def compare_period(
                 session, table.live, changes, old.typed(table), table.parts, later_positions
             )
             verdict = judge(replace(facts, restores_columns=repair.restores_columns))
-            difference.check_keys(equal, plan.kinds, changes, was_reset=verdict.is_reset)
-            if verdict.doubt and set(plan.kinds) == {"deleted"}:
+            difference.check_keys(equal, kinds, changes, was_reset=verdict.is_reset)
+            if verdict.doubt and set(kinds) == {"deleted"}:
                 difference.split_reused_keys(verdict.doubt.after)
     old.require_unique()
     new.require_unique()
 
-    if not repair.exact_values:
+    if not repair.selection.exact_values:
         warnings += where.check_values(old, new) + where_new.check_values(old, new)
     by_old, inserted, by_value = where.apply(old), where.apply(new), where_new.apply(new)
-    oids = [table.live.table.oid for table in repair.tables]
     other_kinds: list[str] = []
     for index, difference in enumerate(differences):
         table = difference.table
@@ -94,17 +94,10 @@ def compare_period(
             difference.narrow(by_old.name(table), inserted.name(table), reverted)
             if repair.new_narrowings:
                 difference.keep_rows_in(by_value.name(table))
-            other_kinds += difference.keep_kinds(plan.kinds)
+            other_kinds += difference.keep_kinds(kinds)
             if difference.count()["deleted"]:
                 add_referring(
-                    session,
-                    table.live,
-                    oids,
-                    changes,
-                    repair.dump,
-                    needs_keys=False,
-                    is_narrowed=bool(repair.narrowings),
-                    has_updates="updated" in plan.kinds,
+                    session, table.live, repair, changes, needs_keys=False, has_updates="updated" in kinds
                 )
                 skipped = live_table.delete_rows_without_partition(session, table.live, difference.old)
                 warnings += live_table.partition_warnings(table.live, skipped)

@@ -41,7 +41,6 @@ class PeriodPlan:
 
     repair: RepairPlan
     later: DumpedTables | None
-    kinds: Collection[str]
     later_parts: dict[int, list[RelationKey]] = field(default_factory=dict)
     reverted: dict[int, list[str]] = field(default_factory=dict)
 
@@ -65,16 +64,10 @@ def plan_period(
         refuse_unrelated_keys(session, selection, [table.live for table in tables])
     plan.require_known_columns(selection, tables)
     columns = {table.live.table: list(table.types) for table in tables}
-    repair = RepairPlan(
-        earlier,
-        tables,
-        bool(selection.columns),
-        plan_narrowing(selection.where, columns, references, "--where"),
-        plan_narrowing(selection.where_new, columns, references, "--where-new"),
-        planner.warnings,
-        selection.exact_values,
-    )
-    return PeriodPlan(repair, later, selection.kinds, planner.later_parts, planner.reverted)
+    narrowings = plan_narrowing(selection.where, columns, references, "--where")
+    new_narrowings = plan_narrowing(selection.where_new, columns, references, "--where-new")
+    repair = RepairPlan(earlier, tables, selection, narrowings, new_narrowings, planner.warnings)
+    return PeriodPlan(repair, later, planner.later_parts, planner.reverted)
 
 
 def _require_all_rows(dump: DumpedTables) -> None:
