@@ -37,7 +37,6 @@ from pgbr.postgres.client.connection.session import Session, read_only_transacti
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.postgres.introspect.server import system_identifier
-from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names
 
 EMPTIED = (
@@ -177,10 +176,7 @@ class KeyEvidence:
         selection = RepairSelection(tuple(name_pattern(*table.key) for table in found))
         order = replace(self._order, source=self._start, selection=selection)
         folder = Path(mkdtemp(dir=self._folder))
-        flags = RestoreFlags.from_dict(order.flags)
-        reader = SourceReader(
-            self._job, selection, flags, order.keys, self.history, self._lock, folder, self._control
-        )
+        reader = SourceReader(self._job, order, self.history, self._lock, folder, self._control)
 
         def add_cost(cost: str) -> None:
             on_replay(f"{notice} {cost}")

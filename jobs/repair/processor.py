@@ -261,9 +261,7 @@ class _Run:
     def _compare(self, lock: TargetLock, history: KeyHistory) -> Comparison:
         """Compare a backup or a time with the target, or with the end of the period."""
         order = self.order
-        reader = SourceReader(
-            self.job, order.selection, self.flags, order.keys, history, lock, self.folder, self.control
-        )
+        reader = SourceReader(self.job, order, history, lock, self.folder, self.control)
         origins = self.origins or recover_states(self.job, order, self.folder, self.control)
         read = reader.between if isinstance(order.source, Period) else reader.since
         return read(*origins, map_columns=order.policy.map_columns)

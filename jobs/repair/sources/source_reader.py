@@ -21,7 +21,6 @@ from jobs.queue.job import Job
 from jobs.repair.engine.tables.search_path import explaining_errors
 from jobs.repair.keys.key_history import KeyHistory
 from jobs.repair.orders.order import RepairOrder
-from jobs.repair.selections.selection import RepairSelection
 from jobs.repair.sources.from_backup.batches import BatchReader
 from jobs.repair.sources.from_backup.comparison import Comparison, compare
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
@@ -63,8 +62,10 @@ class _TableRestore:
     mode: str = "existing"
 
     @classmethod
-    def of(cls, selection: RepairSelection, flags: RestoreFlags) -> _TableRestore:
-        return cls(RestoreFlags(tables=selection.tables, role=flags.role, lock_timeout=flags.lock_timeout))
+    def of(cls, order: RepairOrder) -> _TableRestore:
+        flags = RestoreFlags.from_dict(order.flags)
+        tables = order.selection.tables
+        return cls(RestoreFlags(tables=tables, role=flags.role, lock_timeout=flags.lock_timeout))
 
 
 @dataclass(frozen=True)
@@ -88,7 +89,7 @@ def recover_states(
     """
     source = order.source
     dumps = dumps or folder / "dumps"
-    restore = _TableRestore.of(order.selection, RestoreFlags.from_dict(order.flags))
+    restore = _TableRestore.of(order)
     origins: list[Origin] = []
 
     def dump(target: RecoveryTarget, recovered: Recovered) -> RestoreSource:
@@ -120,24 +121,21 @@ def recover_states(
 class SourceReader:
     """Reads the changes of one job, and changes nothing. `folder` is the job's directory.
 
-    `keys` are private keys besides the stored ones. The public methods raise `JobFailed`, `HandBack` or
-    `Stopped`.
+    The public methods raise `JobFailed`, `HandBack` or `Stopped`.
     """
 
     def __init__(
         self,
         job: Job,
-        selection: RepairSelection,
-        flags: RestoreFlags,
-        keys: Sequence[str],
+        order: RepairOrder,
         history: KeyHistory,
         lock: TargetLock,
         folder: Path,
         control: JobControl,
     ) -> None:
-        self._job, self._selection, self._keys, self._history = job, selection, keys, history
+        self._job, self._selection, self._keys, self._history = job, order.selection, order.keys, history
         self._lock, self._folder, self._control = lock, folder, control
-        self._restore = _TableRestore.of(selection, flags)
+        self._restore = _TableRestore.of(order)
         self._dumps = folder / "dumps"
 
     def since(self, origin: Origin, *, map_columns: Sequence[str]) -> Comparison:
