@@ -20,7 +20,7 @@ from jobs.repair.engine.explaining.cautions import (
     overlap_cautions,
     plan_cautions,
 )
-from jobs.repair.engine.explaining.copies import find_derived
+from jobs.repair.engine.explaining.copies import with_derived
 from jobs.repair.engine.explaining.skipped import with_skipped
 from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.keys.key_sequences import advancing_statement, positions_to_reach
@@ -72,7 +72,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         chosen = stage_chosen(session, changes, policy, is_preview=True)
         tables = chosen.tables
         _undo_schema(session, tables, "")
-        changes = _with_derived(session, chosen, changes, policy)
+        changes = with_derived(session, tables, chosen.links, changes, policy.first_xid)
         outline.borrow_titles(session, tables, chosen.links)
         _complete(session, tables)
         with _planned(session, tables, policy) as (references, report):
@@ -110,7 +110,7 @@ def prepare_changes(
         # An Undo may bring back keys that were drawn after the source's time.
         furthest = sequences.furthest_positions(session, changes.sequences)
         journal = Journal(_undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
-        changes = _with_derived(session, chosen, changes, policy)
+        changes = with_derived(session, tables, chosen.links, changes, policy.first_xid)
         _complete(session, tables)
         positions = _positions_to_reach(session, tables, changes)
         with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
@@ -180,12 +180,6 @@ def journal_report(journal: Journal) -> RepairReport:
 def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
     begin(session, flags, isolation=isolation)
     session.execute(SETTINGS)
-
-
-def _with_derived(session: Session, chosen: Chosen, changes: Changes, policy: Policy) -> Changes:
-    """Add the warnings about copies and counts, which read other tables and so must precede the lock."""
-    found = find_derived(session, chosen.tables, chosen.links, policy.first_xid)
-    return replace(changes, warnings=changes.warnings + found.warnings, notes=changes.notes + found.notes)
 
 
 def _complete(session: Session, tables: Sequence[Staged]) -> None:

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
 
 from jobs.repair.engine.explaining.bounded import BoundedQueries
+from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.conventions import COUNT, bookkeeping_of, names_writer, title_columns, words_of
 from jobs.repair.engine.model.report import short_title
 from jobs.repair.engine.staging.staged import Staged
@@ -39,21 +40,18 @@ class _Copy(NamedTuple):
     column: str
 
 
-@dataclass
-class Derived:
-    """`warnings` have only names and counts. `notes` name the rows."""
+def with_derived(
+    session: Session, tables: Sequence[Staged], links: Links, changes: Changes, first_xid: int | None
+) -> Changes:
+    """Return the changes with warnings about copies and counts, and notes that name some of the rows.
 
-    warnings: list[str] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-
-
-def find_derived(session: Session, tables: Sequence[Staged], links: Links, first_xid: int | None) -> Derived:
-    """Look at the live rows. Call this without the lock. Rows from before `first_xid` are no copies."""
+    This reads other live tables, so call it before the lock. Rows from before `first_xid` are no copies.
+    """
     search = _Search(session, tables, links, first_xid)
-    derived = Derived()
-    search.add_copies(derived)
-    derived.warnings.extend(search.count_warnings())
-    return derived
+    changes = replace(changes, warnings=list(changes.warnings), notes=list(changes.notes))
+    search.add_copies(changes)
+    changes.warnings.extend(search.count_warnings())
+    return changes
 
 
 class _Search:
@@ -97,7 +95,7 @@ class _Search:
                         if second[1].table != oid:
                             yield [*start, first, second]
 
-    def add_copies(self, derived: Derived) -> None:
+    def add_copies(self, changes: Changes) -> None:
         rows: dict[int, dict[str, list[bytes | None]]] = defaultdict(dict)
         columns: dict[int, set[str]] = defaultdict(set)
         unchecked = set()
@@ -116,15 +114,15 @@ class _Search:
                 if found is None and len(path) == 1 and is_namesake:
                     unchecked.add(f"{self._tables[oid].name}.{original}")
         if rows:
-            self._describe(derived, rows, columns)
+            self._describe(changes, rows, columns)
         if unchecked:
-            derived.warnings.append(
+            changes.warnings.append(
                 f"pgbr could not check all rows of {format_names(unchecked)}. Wrong values that were copied "
                 "there after the mistake are not repaired."
             )
 
     def _describe(
-        self, derived: Derived, rows: dict[int, dict[str, list[bytes | None]]], columns: dict[int, set[str]]
+        self, changes: Changes, rows: dict[int, dict[str, list[bytes | None]]], columns: dict[int, set[str]]
     ) -> None:
         places = []
         for oid, found in rows.items():
@@ -133,9 +131,9 @@ class _Search:
             places.append(f"{count} of {name} ({format_names(columns[oid])})")
             labels = [self._label(oid, values) for values in islice(found.values(), MAX_NAMED)]
             if any(labels):
-                derived.notes.append(f"Examples in {name}: {'; '.join(labels)}.")
+                changes.notes.append(f"Examples in {name}: {'; '.join(labels)}.")
         later = "" if self._first_xid is None else ", written after the mistake"
-        derived.warnings.append(
+        changes.warnings.append(
             f"The mistake's wrong values are also in {join_names(places)}{later}. The repair does not change "
             "copied values, so correct them in the application."
         )
