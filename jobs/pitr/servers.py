@@ -136,12 +136,18 @@ def default_targets(server: PitrServer, name: str) -> list[Database]:
     return sorted(found, key=lambda each: (each.pk != server.database_id, each.user_id != server.user_id))
 
 
+def usable_conninfo(database: Database | None) -> Conninfo | None:
+    """Return a database's connection settings, or None if its URL is invalid or cannot be decrypted."""
+    try:
+        return conninfo_for(database) if database else None
+    except (CannotDecrypt, InvalidConninfo):
+        return None
+
+
 def name_on_server(database: Database) -> str:
     """Return a registered database's name in PostgreSQL, or "" if its connection is unusable."""
-    try:
-        return conninfo_for(database).dbname
-    except (CannotDecrypt, InvalidConninfo):
-        return ""
+    conninfo = usable_conninfo(database)
+    return conninfo.dbname if conninfo else ""
 
 
 def retired_name(name: str, until: datetime) -> str:
@@ -188,10 +194,8 @@ def addresses_of(database: Database) -> set[str]:
 
     A tunnel adds " via " and its SSH server.
     """
-    try:
-        return addresses_in(conninfo_for(database))
-    except (CannotDecrypt, InvalidConninfo):
-        return set()
+    conninfo = usable_conninfo(database)
+    return addresses_in(conninfo) if conninfo else set()
 
 
 def addresses_in(conninfo: Conninfo) -> set[str]:

@@ -11,9 +11,10 @@ from psycopg import sql
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role
-from jobs.databases.conninfo import conninfo_for, server_facts
+from jobs.databases.conninfo import server_facts
 from jobs.errors import Conflict
 from jobs.models import Database
+from jobs.pitr.servers import usable_conninfo
 from jobs.restore.enqueue import require_visible
 from jobs.restore.extensions import timescaledb
 from jobs.restore.target_server.lock import TargetLock, find_database_name
@@ -22,9 +23,8 @@ from jobs.restore.undo_state import TargetJob
 from jobs.runtime.control import JobControl
 from jobs.runtime.request_limits import interactive_call
 from jobs.undo.operations import lock_job_target
-from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.errors import ConnectionFailed, InvalidConninfo
+from pgbr.postgres.client.errors import ConnectionFailed
 from pgbr.postgres.introspect.server import system_identifier
 
 # Without FORCE, the server refuses while anyone is connected, and while a replication slot is active.
@@ -91,10 +91,7 @@ def _refuse_registered(lock: TargetLock, control: JobControl) -> None:
 def _namesakes(name: str) -> Iterator[tuple[Database, Conninfo | None]]:
     """Yield the databases that have this name on their servers, each with its connection if it is usable."""
     for database in Database.objects.select_related("user").order_by("-protected"):
-        try:
-            conninfo = conninfo_for(database)
-        except (CannotDecrypt, InvalidConninfo):
-            conninfo = None
+        conninfo = usable_conninfo(database)
         if server_facts(database).get("dbname") == name or (conninfo and conninfo.dbname == name):
             yield database, conninfo
 

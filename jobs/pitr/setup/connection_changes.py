@@ -28,14 +28,21 @@ from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database
 from jobs.models.pitr import PitrServer, WalFile
 from jobs.pitr import moved_databases
-from jobs.pitr.servers import addresses_of, join_addresses, known_addresses, require_superuser, server_for
+from jobs.pitr.servers import (
+    addresses_of,
+    join_addresses,
+    known_addresses,
+    require_superuser,
+    server_for,
+    usable_conninfo,
+)
 from jobs.pitr.setup import teardown
 from jobs.pitr.setup.other_hosts import slot_address, slots_left
 from jobs.pitr.source import slot
 from jobs.pitr.source.source_facts import SourceFacts, read_facts
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.errors import InvalidConninfo, PgToolsError
+from pgbr.postgres.client.errors import PgToolsError
 
 _notes: ContextVar[list[str] | None] = ContextVar("pitr_notes", default=None)
 
@@ -89,7 +96,7 @@ def disable_on_commit(server: PitrServer, *, by: User) -> None:
     for row in PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk):
         teardown.mark_disabled(row, by)
         if row.slot_exists:
-            transaction.on_commit(partial(_drop_slot, row, _conninfo(row.database), _current_notes()))
+            transaction.on_commit(partial(_drop_slot, row, usable_conninfo(row.database), _current_notes()))
 
 
 def connect_through(server: PitrServer, database: Database, *, by: User) -> None:
@@ -113,7 +120,9 @@ def forget_owned(user: User) -> list[PitrServer]:
         teardown.mark_forgotten(server)
         record_action(user, "delete", server)
         if server.slot_exists:
-            transaction.on_commit(partial(_drop_slot, server, _conninfo(server.database), _current_notes()))
+            transaction.on_commit(
+                partial(_drop_slot, server, usable_conninfo(server.database), _current_notes())
+            )
     PitrServer.objects.filter(user=user).update(database=None)
     return servers
 
@@ -188,7 +197,7 @@ def _current_notes() -> list[str]:
 
 def _note_removed_hosts(server: PitrServer, old: Database, new: Database, notes: list[str]) -> None:
     """Name the hosts that may have the slot, and that a URL with several hosts has lost."""
-    before, after = _conninfo(old), _conninfo(new)
+    before, after = usable_conninfo(old), usable_conninfo(new)
     if before is None or after is None or len(before.split_hosts()) == 1:
         return
     for host in sorted(before.split_hosts().keys() - after.split_hosts().keys()):
@@ -277,19 +286,19 @@ def _leave(
         transaction.on_commit(partial(notes.append, note))
     teardown.mark_disabled(server, by, reason)
     if server.slot_exists and old is not None:
-        transaction.on_commit(partial(_drop_slot, server, _conninfo(old), notes))
+        transaction.on_commit(partial(_drop_slot, server, usable_conninfo(old), notes))
 
 
 def _successor(server: PitrServer, old: Database | None, gone: set[UUID]) -> Database | None:
     """Return the best remaining database on a server. One with the same role is known to work."""
-    before = _conninfo(old)
+    before = usable_conninfo(old)
     candidates = teardown.trusted_databases(server, old.user_id if old else None)
     usable: list[Database] = []
     same_role: list[Database] = []
     for database in candidates:
         if database.pk in gone:
             continue
-        conninfo = _conninfo(database)
+        conninfo = usable_conninfo(database)
         if not conninfo:
             continue
         usable.append(database)
@@ -381,10 +390,4 @@ def _drop_at(database: Database, name: str) -> bool:
 def _facts(database: Database) -> SourceFacts | None:
     with suppress(PgToolsError, CannotDecrypt), slot.session(conninfo_for(database)) as conn:
         return read_facts(conn)
-    return None
-
-
-def _conninfo(database: Database | None) -> Conninfo | None:
-    with suppress(CannotDecrypt, InvalidConninfo):
-        return conninfo_for(database) if database else None
     return None

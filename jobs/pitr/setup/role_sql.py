@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from jobs.databases.conninfo import conninfo_for, server_facts
+from jobs.databases.conninfo import server_facts
 from jobs.databases.memberships import grant_sql
 from jobs.models import Database
-from jobs.pitr.servers import repairable_neighbors
+from jobs.pitr.servers import repairable_neighbors, usable_conninfo
 from jobs.pitr.setup.preflight import RELOAD, SET_LIMIT
-from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.text import quote_identifier
 
 ATTRIBUTES = ("REPLICATION", "CREATEDB")
@@ -20,10 +18,10 @@ def setup_sql(database: Database) -> str:
     Without a test, the server's limit on WAL is left alone, because it may already have one.
     """
     lacks = server_facts(database).get("recovery_lacks", ATTRIBUTES)
-    try:
-        name = conninfo_for(database).user
-    except (InvalidConninfo, CannotDecrypt):
+    conninfo = usable_conninfo(database)
+    if conninfo is None:
         return ""
+    name = conninfo.user
     grants = _grants(database, name)
     if not "".join([name, *grants]).isprintable():  # A terminal would act on pasted control characters.
         return ""

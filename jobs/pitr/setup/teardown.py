@@ -21,7 +21,6 @@ from django.db.models.functions import Coalesce, Now
 from jobs.access.audit import object_type_of, record_action, record_event
 from jobs.catalog import deletion
 from jobs.catalog.storages import is_reachable_here, store_for
-from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Conflict, NotFound
 from jobs.metadata.lease import Lease
 from jobs.metadata.sql import delete_in_batches, sanitize_text
@@ -33,7 +32,14 @@ from jobs.pitr.base_backup.suspect_jobs import save_assessments
 from jobs.pitr.copies import second_copy
 from jobs.pitr.recovery.drill_state import automatic_drills, cancel_automatic_drills
 from jobs.pitr.recovery.latest import store_held_wal
-from jobs.pitr.servers import addresses_in, databases_on, known_addresses, require_superuser, unfinished_jobs
+from jobs.pitr.servers import (
+    addresses_in,
+    databases_on,
+    known_addresses,
+    require_superuser,
+    unfinished_jobs,
+    usable_conninfo,
+)
 from jobs.pitr.setup.other_hosts import OTHER_CLUSTER, WAS_STREAMED, slot_address
 from jobs.pitr.source import slot
 from jobs.pitr.source.source_facts import SourceFacts, read_facts
@@ -42,7 +48,7 @@ from jobs.queue.cancel import cancel
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.errors import InvalidConninfo, PgToolsError
+from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.storage.base import Store, StoreError
 from pgbr.storage.object_names import is_pitr_key, manifest_key
@@ -101,8 +107,8 @@ def connections_to(server: PitrServer) -> Iterator[Conninfo]:
     """Yield the usable connection settings for a server, starting with its own."""
     owner_id = server.database.user_id if server.database else None
     for database in sorted(trusted_databases(server, owner_id), key=lambda db: db.pk != server.database_id):
-        with suppress(CannotDecrypt, InvalidConninfo):
-            yield conninfo_for(database)
+        if conninfo := usable_conninfo(database):
+            yield conninfo
 
 
 def drop_slot(server: PitrServer, connections: Iterable[Conninfo]) -> bool:
