@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Iterator
-from itertools import count
 
 from django.contrib.auth.models import User
 from django.db import transaction
@@ -17,7 +16,7 @@ from jobs.access.audit import diff_fields, record_action
 from jobs.models import BackupJob, Database
 from jobs.models.history import BASE_BACKUPS
 from jobs.models.pitr import PitrServer
-from jobs.pitr.servers import databases_on, require_superuser, server_for
+from jobs.pitr.servers import databases_on, free_name, require_superuser, server_for
 from jobs.restore.preflight.finding import Finding
 from pgbr.invocation import command
 from pgbr.util.text import format_names
@@ -47,11 +46,8 @@ def forget_arrivals(server: PitrServer) -> None:
 
 def rename_after(server: PitrServer, database: Database, by: User) -> None:
     """Name a locked server after a database that is still on it."""
-    old, server.name = server.name, database.name
-    for number in count(2):
-        if not PitrServer.objects.filter(name=server.name).exists():
-            break
-        server.name = f"{database.name[:90]}-{number}"
+    old = server.name
+    server.name = free_name(database.name)
     server.save(update_fields=["name"])
     BackupJob.objects.filter(BASE_BACKUPS, database_name=old).update(database_name=server.name)
     record_action(by, "change", server, **diff_fields({"name": old}, {"name": server.name}, shown=["name"]))

@@ -150,6 +150,21 @@ def name_on_server(database: Database) -> str:
     return conninfo.dbname if conninfo else ""
 
 
+def lock_server(server: PitrServer) -> PitrServer:
+    """Lock a server's row until the transaction ends, and return it. Raise `NotFound`."""
+    row = PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk).first()
+    if row is None:
+        raise NotFound(f"There is no server named {server.name!r}.")
+    return row
+
+
+def free_name(preferred: str) -> str:
+    """Return a name that no server has: the preferred one, or that with a number such as "shop-2"."""
+    taken = set(PitrServer.objects.values_list("name", flat=True))
+    candidates = [preferred, *(f"{preferred[:90]}-{number}" for number in range(2, len(taken) + 3))]
+    return next(name for name in candidates if name not in taken)
+
+
 def retired_name(name: str, until: datetime) -> str:
     """Return the name that a disabled server gets when a new one takes its name."""
     return f"{name[:70]}-until-{until:%Y-%m-%d}"

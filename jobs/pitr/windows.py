@@ -166,10 +166,10 @@ def complete_bases(server: PitrServer, second: SecondCopy | None = None) -> Quer
     return BaseBackup.objects.filter(backup_id__in=complete).order_by(*OLDEST_FIRST)
 
 
-def usable_bases(server: PitrServer, second: SecondCopy | None = None) -> QuerySet[BaseBackup]:
+def usable_bases(server: PitrServer) -> QuerySet[BaseBackup]:
     """Return the complete base backups that are safe, or that the override allows, oldest first."""
     refused = [backup_id for backup_id, flaw in flaws_of(server).items() if not flaw.is_overridden]
-    return complete_bases(server, second).exclude(backup_id__in=refused)
+    return complete_bases(server).exclude(backup_id__in=refused)
 
 
 def chains_of(server: PitrServer, second: SecondCopy | None = None) -> list[Chain]:

@@ -43,6 +43,7 @@ from jobs.pitr.source.source_facts import SourceFacts, read_facts
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.util.threads import set_during
 
 _notes: ContextVar[list[str] | None] = ContextVar("pitr_notes", default=None)
 
@@ -54,11 +55,8 @@ def collect_notes() -> Iterator[list[str]]:
     It is complete once their transaction has committed, which may be after the block.
     """
     notes: list[str] = []
-    token = _notes.set(notes)
-    try:
+    with set_during(_notes, notes):
         yield notes
-    finally:
-        _notes.reset(token)
 
 
 def save_database(change: DatabaseChange) -> Database:

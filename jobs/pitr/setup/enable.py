@@ -41,6 +41,7 @@ from jobs.pitr.copies.second_copy import require_compatible
 from jobs.pitr.copies.stored_files import write_metadata
 from jobs.pitr.servers import (
     addresses_of,
+    free_name,
     join_addresses,
     known_addresses,
     older_servers,
@@ -351,9 +352,9 @@ def _take_name(server: PitrServer) -> None:
     if holder is None:
         return
     if holder.enabled:
-        server.name = _free_name(server.name)
+        server.name = free_name(server.name)
     else:
-        name = _free_name(retired_name(holder.name, holder.caught_up_at or timezone.now()))
+        name = free_name(retired_name(holder.name, holder.caught_up_at or timezone.now()))
         PitrServer.objects.filter(pk=holder.pk).update(name=name)
         BackupJob.objects.filter(BASE_BACKUPS, database_name=holder.name).update(database_name=name)
         holder.name = name
@@ -361,12 +362,6 @@ def _take_name(server: PitrServer) -> None:
         is_ours = holder.slot_name == slot.name_for(holder.pk) and not holder.is_being_deleted
         if is_ours and holder.system_identifier and is_reachable_here(holder.storage):
             transaction.on_commit(partial(_update_description, holder))
-
-
-def _free_name(preferred: str) -> str:
-    taken = set(PitrServer.objects.values_list("name", flat=True))
-    candidates = [preferred, *(f"{preferred[:90]}-{number}" for number in range(2, len(taken) + 3))]
-    return next(name for name in candidates if name not in taken)
 
 
 def _create_slot(server: PitrServer, database: Database, columns: Mapping[str, Any]) -> None:

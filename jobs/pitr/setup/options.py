@@ -12,7 +12,7 @@ from django.db.models import Q, QuerySet
 
 from jobs.access.audit import diff_fields, record_action
 from jobs.catalog.storages import SET_DEFAULT, optional_default_storage
-from jobs.errors import InvalidValue, NotFound
+from jobs.errors import InvalidValue
 from jobs.models import Database, Storage
 from jobs.models.pitr import (
     DEFAULT_BASE_BACKUP_CRON,
@@ -24,7 +24,7 @@ from jobs.models.pitr import (
     PitrServer,
 )
 from jobs.pitr.recovery.settings import validate_recovery_settings
-from jobs.pitr.servers import require_superuser
+from jobs.pitr.servers import lock_server, require_superuser
 from jobs.pitr.wal.upload_interval import MAX_UPLOAD_SECONDS
 
 STORAGE_ADVICE = f"Add a storage and select it for the database or its recovery data, or {SET_DEFAULT}."
@@ -120,9 +120,7 @@ def save_recovery_settings(server: PitrServer, values: Mapping[str, str], *, by:
     """
     require_superuser(by)
     validate_recovery_settings(values)
-    row = PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk).first()
-    if row is None:
-        raise NotFound(f"There is no server named {server.name!r}.")
+    row = lock_server(server)
     old, new = {"recovery_settings": row.recovery_settings}, {"recovery_settings": dict(values)}
     if new != old:
         row.recovery_settings = dict(values)

@@ -21,7 +21,7 @@ from django.db.models.functions import Coalesce, Now
 from jobs.access.audit import object_type_of, record_action, record_event
 from jobs.catalog import deletion
 from jobs.catalog.storages import is_reachable_here, store_for
-from jobs.errors import Conflict, NotFound
+from jobs.errors import Conflict
 from jobs.metadata.lease import Lease
 from jobs.metadata.sql import delete_in_batches, sanitize_text
 from jobs.models import BackupCopy, BackupJob, Database
@@ -36,6 +36,7 @@ from jobs.pitr.servers import (
     addresses_in,
     databases_on,
     known_addresses,
+    lock_server,
     require_superuser,
     unfinished_jobs,
     usable_conninfo,
@@ -70,7 +71,7 @@ def disable(server: PitrServer, *, by: User, slot_dropped: bool = False) -> str:
     require_superuser(by)
     store_held_wal(server)
     with transaction.atomic():
-        row = _lock(server)
+        row = lock_server(server)
         mark_disabled(row, by)
     if row.slot_exists and not drop_slot(row, connections_to(row)) and slot_dropped:
         hosts = dict.fromkeys(row.other_hosts, "")
@@ -172,7 +173,7 @@ def forget(server: PitrServer, *, by: User) -> None:
     """
     require_superuser(by)
     with transaction.atomic():
-        row = _lock(server)
+        row = lock_server(server)
         if row.enabled:
             raise Conflict(f"Point-in-time recovery is enabled for {row.name}. Disable it first.")
         if row.slot_exists:
@@ -242,13 +243,6 @@ def finish_teardowns() -> int:
             if server.is_being_deleted:
                 delete_stored(server, ROUND_SECONDS)
     return tried
-
-
-def _lock(server: PitrServer) -> PitrServer:
-    row = PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk).first()
-    if row is None:
-        raise NotFound(f"There is no server named {server.name!r}.")
-    return row
 
 
 def _base_copies(server: PitrServer) -> QuerySet[BackupCopy]:
