@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -80,10 +78,14 @@ def dump_database(
     Without a request, dump all of it. If the dump needs an extension's library, the server is restarted with
     programs that have it, which may be downloaded. Raises `JobFailed`, `Stopped`, `StoreError` or `OSError`.
     """
-    with _explained(recovered, name, control):
+    try:
         return with_extensions(
             recovered, name, partial(_dump, job, recovered, name, request, folder, control)
         )
+    except (PgToolsError, LocalServerError) as error:
+        control.check()
+        message = f'The recovered database "{name}" could not be dumped. {error}'
+        raise JobFailed(explain_failure(recovered.server, message), log=getattr(error, "log", "")) from error
 
 
 def _dump(
@@ -122,16 +124,6 @@ def _dump(
             f"{format_names(unlogged)}."
         )
     return RestoreSource([stored], stored.contents(stop=control.stopped), warnings)
-
-
-@contextmanager
-def _explained(recovered: Recovered, name: str, control: JobControl) -> Iterator[None]:
-    try:
-        yield
-    except (PgToolsError, LocalServerError) as error:
-        control.check()
-        message = f'The recovered database "{name}" could not be dumped. {error}'
-        raise JobFailed(explain_failure(recovered.server, message), log=getattr(error, "log", "")) from error
 
 
 def _prepare(login: Conninfo, folder: Path) -> tuple[list[str], set[str], str]:
