@@ -10,11 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from jobs.access.secrets import decrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
-from jobs.models import QueuedJob, RestoreJob
+from jobs.models import RestoreJob
 from jobs.models.history import PREVIEW
+from jobs.pitr.recovery.processor import private_keys_of
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.queue.job import Job
 from jobs.repair.checks import rules, same_transaction
@@ -92,8 +92,7 @@ def _load_request(job: Job) -> tuple[RestoreJob, RepairOrder, Conninfo]:
     row = RestoreJob.objects.select_related("user", "database__user", "backup").get(id=job.id)
     if row.recovery is not None and not row.user.is_superuser:
         raise JobFailed("Only a pgbr superuser can repair from the WAL, and the job's owner is not one.")
-    encrypted = QueuedJob.objects.values_list("sealed_key", flat=True).get(id=job.id)
-    keys = decrypt(encrypted, "The private key for this repair").splitlines()
+    keys = private_keys_of(job, "repair")
     order = replace(recorded_order(row, stored.load_filter(row)), keys=keys)
     return row, order, conninfo_for(order.database)
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from jobs.access.secrets import decrypt
 from jobs.databases.conninfo import conninfo_for
-from jobs.models import QueuedJob, RestoreJob
+from jobs.models import RestoreJob
+from jobs.pitr.recovery.processor import private_keys_of
 from jobs.pitr.recovery.replay import Progress
 from jobs.queue.job import Job
 from jobs.repair.previews.stored import as_worker
@@ -47,7 +47,6 @@ def _load_request(job: Job) -> tuple[HistoryOrder, Conninfo]:
     row = RestoreJob.objects.select_related("user", "database__user").get(id=job.id)
     if not row.user.is_superuser:
         raise JobFailed("Only a pgbr superuser can read a row history, and the job's owner is not one.")
-    encrypted = QueuedJob.objects.values_list("sealed_key", flat=True).get(id=job.id)
-    keys = decrypt(encrypted, "The private key for this row history").splitlines()
+    keys = private_keys_of(job, "row history")
     server, database = stored.recorded_source(row)
     return HistoryOrder(server, database, stored.load_query(row), keys), conninfo_for(database)

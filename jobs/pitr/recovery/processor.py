@@ -54,11 +54,16 @@ def _load_request(job: Job) -> RestoreRequest:
         raise JobFailed(f"{missing_database_message(job.payload)} Add it again to recover into it.")
     try:
         flags, conninfo = RestoreFlags.from_dict(row.flags), conninfo_for(row.database)
-        encrypted = QueuedJob.objects.values_list("sealed_key", flat=True).get(id=job.id)
-        keys = decrypt(encrypted, "The private key for this recovery").splitlines()
+        keys = private_keys_of(job, "recovery")
     except (PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
     return RestoreRequest(conninfo, name, mode, flags, None, None, row, keys)
+
+
+def private_keys_of(job: Job, noun: str) -> list[str]:
+    """Return the keys that the user gave for a job, which `noun` names in a `CannotDecrypt` error."""
+    encrypted = QueuedJob.objects.values_list("sealed_key", flat=True).get(id=job.id)
+    return decrypt(encrypted, f"The private key for this {noun}").splitlines()
 
 
 def _load_target(request: RestoreRequest) -> RecoveryTarget:
