@@ -7,18 +7,16 @@ from collections.abc import Collection
 from django.contrib.auth.models import User
 
 from jobs.models import RestoreJob
-from jobs.models.history import Status
 from jobs.repair.engine.model.conventions import title_columns
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.report import short_title
 from jobs.row_history.display import shown_changes
-from jobs.row_history.stored import view_history, view_provisional
+from jobs.row_history.stored import view_newest
 
 
 def find_origin(row: RestoreJob, transactions: Collection[str], *, by: User) -> Origin | None:
     """Return the first row that a history shows for some transactions. Raises like `view_history`."""
-    view = view_history if row.status == Status.COMPLETED else view_provisional
-    result = view(row, by=by)
+    result = view_newest(row, by=by)
     if result is None:
         return None
     for entry in (*result.history.entries, *result.history.inserted):

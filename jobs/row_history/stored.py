@@ -119,6 +119,12 @@ def view_provisional(row: RestoreJob, *, by: User) -> StoredHistory | None:
     return _view(row, PROVISIONAL, by) if has_provisional(row) else None
 
 
+def view_newest(row: RestoreJob, *, by: User) -> StoredHistory | None:
+    """Return a completed job's result, or else any provisional one."""
+    view = view_history if row.status == Status.COMPLETED else view_provisional
+    return view(row, by=by)
+
+
 def _view(row: RestoreJob, part: str, by: User) -> StoredHistory | None:
     query = view_query(row, by=by)
     expires_at = stored.available_until(row, part)

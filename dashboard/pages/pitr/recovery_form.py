@@ -23,7 +23,7 @@ from dashboard.pages.common.option_labels import (
     with_labels,
 )
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
-from dashboard.pages.pitr.time_form import PointInTimeForm
+from dashboard.pages.pitr.time_form import PointInTimeForm, typed_time
 from dashboard.pages.restore.forms import (
     DatabaseChoice,
     DatabaseNameField,
@@ -222,7 +222,7 @@ def initial_like(job: RestoreJob, source: str, at: datetime | None) -> dict[str,
     is_default_name = job.mode != NEW and job.database and name_on_server(job.database) == job.target_name
     return options_like(job) | {
         "before": (job.recovery or {}).get("before"),
-        "at": formats.to_local_time(at).isoformat(sep=" ") if at else "",
+        "at": typed_time(at),
         "timezone": timezone.get_current_timezone_name(),
         "source_database": source,
         "mode": job.mode,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from functools import cached_property
 from typing import Any
 
@@ -9,7 +10,7 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest
 
-from dashboard.pages.common import secret_inputs
+from dashboard.pages.common import formats, secret_inputs
 from dashboard.pages.common.option_labels import PRIVATE_KEY_LABEL, with_labels
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
 from dashboard.pages.restore.forms import DatabaseNameField, with_values
@@ -21,6 +22,16 @@ from jobs.pitr.wal.wal_files import private_keys_for
 from pgbr.crypto import age
 from pgbr.crypto.fernet import CannotDecrypt
 from schedules.cron.zones import get_zone
+
+
+def optional_text_field(label: str, **attrs: str) -> forms.CharField:
+    return forms.CharField(label=label, required=False, widget=forms.TextInput(NO_AUTOFILL_ATTRS | attrs))
+
+
+def typed_time(at: datetime | None) -> str:
+    """Return a time as the text of a field, in the viewer's time zone, or "" for None."""
+    # The microseconds matter: a link can name the last one before a column was dropped.
+    return formats.to_local_time(at).isoformat(sep=" ") if at else ""
 
 
 class OptionalKeyForm(forms.Form):

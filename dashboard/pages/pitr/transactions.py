@@ -17,10 +17,9 @@ from django.utils import timezone
 
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.option_labels import with_labels
-from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.pages.common.views import USER_ERRORS
 from dashboard.pages.pitr.chart import Event
-from dashboard.pages.pitr.time_form import PointInTimeForm
+from dashboard.pages.pitr.time_form import PointInTimeForm, optional_text_field
 from jobs.alarms.incidents import has_columns_again
 from jobs.errors import InvalidValue, ServiceError
 from jobs.models import PitrServer, RecoveryPoint, RestoreJob
@@ -204,20 +203,15 @@ def _of_database(listing: Listing, name: str) -> Listing:
     return Listing(runs[:DEFAULT_LIMIT], [*listing.notices, notice], has_more=True)
 
 
-def _text_field(label: str, example: str) -> forms.CharField:
-    widget = forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": example})
-    return forms.CharField(label=label, required=False, widget=widget)
-
-
 class SearchForm(PointInTimeForm):
     """A form for a search of the stored WAL. Times are in the viewer's time zone."""
 
     server: PitrServer
 
-    source_database = _text_field("Database", "All databases")  # type: ignore[assignment]
-    table = _text_field("Table", "All tables")
-    since = _text_field("From", "24 hours ago")
-    until = _text_field("To", "now")
+    source_database = optional_text_field("Database", placeholder="All databases")  # type: ignore[assignment]
+    table = optional_text_field("Table", placeholder="All tables")
+    since = optional_text_field("From", placeholder="24 hours ago")
+    until = optional_text_field("To", placeholder="now")
     min_rows = forms.IntegerField(label="Minimum rows", required=False, initial=1, min_value=1)
     only = forms.MultipleChoiceField(
         label="Only transactions that",

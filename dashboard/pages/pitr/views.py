@@ -19,7 +19,7 @@ from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.confirm import Confirmation
 from dashboard.pages.common.option_labels import with_labels
-from dashboard.pages.common.views import USER_ERRORS, render_site_page
+from dashboard.pages.common.views import USER_ERRORS, render_site_page, report_errors
 from dashboard.pages.pitr.overview import PERIODS, ServerView
 from dashboard.pages.pitr.settings_form import RecoverySettingsForm, SettingsForm
 from dashboard.pages.pitr.transactions import (
@@ -193,11 +193,9 @@ def change_routine(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
 
 @require_POST
 def dismiss_suspect_job(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
-    try:
+    with report_errors(request):
         dismiss_job(job_id, by=current_user(request))
         messages.info(request, "The warning is dismissed.")
-    except USER_ERRORS as error:
-        messages.error(request, with_labels(str(error)))
     return redirect("admin:index")
 
 

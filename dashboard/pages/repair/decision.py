@@ -167,7 +167,7 @@ class Decision:
         common = {value.group: value for value in common_values}
         boxes: dict[str, list[Box]] = {}
         for part in self.parts:
-            box = Box("group", part.id, _label(part), part.id in self._ids, part.id in self._shown_ids)
+            box = Box("group", part.id, part.change, part.id in self._ids, part.id in self._shown_ids)
             bookkeeping = self._report.outline_of(part.table).bookkeeping
             if not (part.columns and set(part.columns) <= set(bookkeeping)):
                 box = replace(box, rows=part.rows, common=common.get(part.id))
@@ -280,12 +280,6 @@ def _remedies_in(policy: Policy) -> Iterator[Remedy]:
             yield from ((name, value) for value in chosen)
         elif chosen:
             yield name, ON
-
-
-def _label(part: Group) -> str:
-    if part.kind == "updated":
-        return f"{join_names(part.columns) or 'other columns'} changed"
-    return part.kind
 
 
 def _records_migrations(table: str) -> bool:

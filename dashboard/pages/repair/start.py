@@ -11,9 +11,9 @@ from typing import Any
 from django.http import Http404, HttpRequest
 from django.utils import timezone
 
-from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user, requested_row, visible_row
 from dashboard.pages.common.views import USER_ERRORS
+from dashboard.pages.pitr.time_form import typed_time
 from dashboard.pages.repair.forms import BACKUP, TIME, Sources
 from dashboard.pages.restore.forms import only_database_id
 from dashboard.pages.restore.source import MAX_ALTERNATIVES, SourceDisplay
@@ -175,7 +175,7 @@ def _with_end(start: Start, until: State) -> Start:
     if until.backup:
         end = {"until": str(until.backup.pk)}
     elif until.at:
-        end = {"until": TIME, "until_at": _typed_time(until.at)}
+        end = {"until": TIME, "until_at": typed_time(until.at)}
     sources = replace(start.sources, later_backup=until.backup)
     return replace(start, sources=sources, initial=start.initial | end)
 
@@ -263,12 +263,7 @@ def _of_server(
 
 def _time_values(source_database: str, at: datetime | None) -> dict[str, Any]:
     return {
-        "at": _typed_time(at) if at else "",
+        "at": typed_time(at),
         "timezone": timezone.get_current_timezone_name(),
         "source_database": source_database,
     }
-
-
-def _typed_time(at: datetime) -> str:
-    # The microseconds matter: a link can name the last one before a column was dropped.
-    return formats.to_local_time(at).isoformat(sep=" ")

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from dashboard.pages.common.option_labels import HISTORY_LABELS
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
-from dashboard.pages.pitr.time_form import OptionalKeyForm, has_wal_without_key
+from dashboard.pages.pitr.time_form import OptionalKeyForm, has_wal_without_key, optional_text_field
 from jobs.errors import InvalidValue, ServiceError, as_invalid_value
 from jobs.models import CatalogNames, Database, PitrServer
 from jobs.pitr.points.catalog_names import DatabaseNames
@@ -28,10 +28,6 @@ MAX_SUGGESTED_TABLES = 2000
 FOLDED = ("until", "where", "where_new", "columns", "only", "limit")
 
 
-def _text(label: str, **attrs: str) -> forms.CharField:
-    return forms.CharField(label=label, required=False, widget=forms.TextInput(NO_AUTOFILL_ATTRS | attrs))
-
-
 def _lines(flag: str, help_text: str) -> forms.CharField:
     widget = forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2})
     return forms.CharField(
@@ -42,12 +38,12 @@ def _lines(flag: str, help_text: str) -> forms.CharField:
 class HistoryForm(OptionalKeyForm):
     """`known_column` and `known_value` add a condition to `where`. Times are in the viewer's time zone."""
 
-    search = _text(HISTORY_LABELS["search"], placeholder="a name, a title or any other text")
-    table = _text(HISTORY_LABELS["table"], list="history-tables", placeholder="all tables")
-    known_column = _text("Column", list="history-columns", placeholder="such as id or name")
-    known_value = _text("Value", placeholder="its exact value")
-    since = _text(HISTORY_LABELS["since"], placeholder="24 hours ago")
-    until = _text(HISTORY_LABELS["until"], placeholder="now")
+    search = optional_text_field(HISTORY_LABELS["search"], placeholder="a name, a title or any other text")
+    table = optional_text_field(HISTORY_LABELS["table"], list="history-tables", placeholder="all tables")
+    known_column = optional_text_field("Column", list="history-columns", placeholder="such as id or name")
+    known_value = optional_text_field("Value", placeholder="its exact value")
+    since = optional_text_field(HISTORY_LABELS["since"], placeholder="24 hours ago")
+    until = optional_text_field(HISTORY_LABELS["until"], placeholder="now")
     where = _lines(
         "where", "Conditions on the row before or after a change, one per line: total>100, note is null."
     )

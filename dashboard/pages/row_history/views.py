@@ -14,13 +14,13 @@ from dashboard.pages.common import formats, secret_inputs
 from dashboard.pages.common.base import current_user, requested_row
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.views import USER_ERRORS, render_site_page
+from dashboard.pages.pitr.time_form import typed_time
 from dashboard.pages.pitr.views import form_page
 from dashboard.pages.repair.detail import LIVE_HEADER
 from dashboard.pages.row_history.forms import HistoryForm
 from jobs.kinds import ROW_HISTORY
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, RestoreJob
-from jobs.models.history import Status
 from jobs.requests.row_history import history_server
 from jobs.row_history.display import (
     changed_values,
@@ -34,7 +34,7 @@ from jobs.row_history.enqueue import check_order, enqueue_history
 from jobs.row_history.limits import DroppedTable
 from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Entry
-from jobs.row_history.stored import StoredHistory, has_provisional, view_history, view_provisional, view_query
+from jobs.row_history.stored import StoredHistory, has_provisional, view_newest, view_query
 
 # Each ticked transaction is a field of the request, and Django accepts at most 1,000.
 PAGE_ENTRIES = 200
@@ -96,24 +96,21 @@ def _initial(request: HttpRequest) -> dict[str, Any]:
 
 
 def _as_typed(query: HistoryQuery) -> dict[str, Any]:
-    typed = vars(query) | {
+    return vars(query) | {
         "where": "\n".join(condition.text for condition in query.where),
         "where_new": "\n".join(condition.text for condition in query.where_new),
         "columns": "\n".join(query.columns),
+        "since": typed_time(query.since),
+        "until": typed_time(query.until),
     }
-    for name in ("since", "until"):
-        if typed[name]:
-            typed[name] = formats.to_local_time(typed[name]).isoformat(sep=" ")
-    return typed
 
 
 def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
     """Return one page of a job's timeline. Each view is audited, so a background refresh has none."""
     if LIVE_HEADER in request.headers:
         return {"has_provisional": has_provisional(row)}
-    view = view_history if row.status == Status.COMPLETED else view_provisional
     try:
-        result = view(row, by=current_user(request))
+        result = view_newest(row, by=current_user(request))
     except USER_ERRORS as error:
         return {"unavailable": str(error), "has_provisional": has_provisional(row)}
     if result is None:

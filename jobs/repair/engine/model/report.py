@@ -96,10 +96,14 @@ class Group:
     unchanged: int = 0
 
     def __str__(self) -> str:
-        change = self.kind
+        return f"{pluralize(self.rows, 'row')} of {self.table}: {self.change}"
+
+    @property
+    def change(self) -> str:
+        """A phrase such as "deleted" or "price changed"."""
         if self.kind == "updated":
-            change = f"{join_names(self.columns) or 'other columns'} changed"
-        return f"{pluralize(self.rows, 'row')} of {self.table}: {change}"
+            return f"{join_names(self.columns) or 'other columns'} changed"
+        return self.kind
 
 
 @dataclass(frozen=True)
