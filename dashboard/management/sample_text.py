@@ -105,11 +105,9 @@ def _action(sample: Sample, max_chars: int | None) -> str:
     if not sample.conflict:
         return action
     reason = printable(for_display(sample.conflict))
-    return (
-        f"{action} (conflict: {reason})"
-        if len(reason) <= (max_chars or len(reason))
-        else f"{action} (conflict)"
-    )
+    if max_chars and len(reason) > max_chars:
+        return f"{action} (conflict)"
+    return f"{action} (conflict: {reason})"
 
 
 def _cell(sample: Sample, name: str, max_chars: int | None) -> str:

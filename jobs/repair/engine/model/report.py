@@ -199,7 +199,10 @@ class Sample:
     @property
     def label(self) -> str:
         """The row's title, or its key if it has no title."""
-        return self.title or " ".join(filter(None, map(self.value, self.key)))
+        if self.title:
+            return self.title
+        key_values = [self.value(name) for name in self.key]
+        return " ".join(value for value in key_values if value)
 
     @property
     def stays(self) -> bool:
@@ -302,7 +305,10 @@ class RepairReport:
             own = [group for group in groups if group.table == table.name]
             if own:
                 tables.append(_count_groups(table, own))
-        conflicts = [one for one in self.conflicts if any(_may_have(group, one) for group in groups)]
+        conflicts = []
+        for conflict in self.conflicts:
+            if any(_may_have(group, conflict) for group in groups):
+                conflicts.append(conflict)
         return replace(self, tables=tables, conflicts=conflicts, groups=groups)
 
     @property
