@@ -143,9 +143,9 @@ class SampleRow(BaseModel):
 
 
 class NearbyValues(BaseModel):
-    """What the transactions of a nearby line wrote."""
+    """The values written by a group of similar transactions that ran close to the selected ones."""
 
-    transaction: str = Field(description="The line's first transaction.")
+    transaction: str = Field(description="The ID of the group's first transaction.")
     values: dict[str, str | None] = Field(description="By column, the value that all of them wrote.")
     as_selected: list[str] = Field(description="Other columns, which got the same value as in the mistake.")
     titles: list[str]
@@ -206,7 +206,7 @@ def get_skipped_rows(request: HttpRequest, id: UUID) -> HttpResponse:
 
 @contextmanager
 def in_options() -> Iterator[None]:
-    """Attribute an invalid choice in the block to its field in `options`, if it is one of those."""
+    """Add the prefix "options." to the field of an `InvalidValue` that is about one of the options."""
     try:
         yield
     except InvalidValue as error:

@@ -21,7 +21,10 @@ WHOLE = "To see all columns and longer values, add `--verbosity 2` or `--json`."
 
 
 def format_samples(samples: Sequence[Sample], *, is_whole: bool) -> list[str]:
-    """Return the lines of each table. Unless it `is_whole`, it has only the telling columns, cut to fit."""
+    """Return the lines that show the samples, with one text table for each database table.
+
+    With `is_whole`, all columns are shown in full. Otherwise, the main ones are cut to fit the terminal.
+    """
     width = shutil.get_terminal_size((PIPE_WIDTH, 0)).columns
     lines = []
     is_shortened = False
@@ -45,8 +48,8 @@ def format_value(value: str | None) -> str:
 
 
 def _fitted(samples: list[Sample], width: int) -> list[str]:
-    """Cut the values until the table fits, and then leave out its last columns."""
-    names = _telling_columns(samples)
+    """Return a table that fits `width`. Shorten its values first, and then leave out its last columns."""
+    names = _main_columns(samples)
     while True:
         for max_chars in range(width, MIN_CHARS - 1, -1):
             lines = _table(samples, names, max_chars)
@@ -64,10 +67,11 @@ def _all_columns(samples: list[Sample]) -> list[str]:
     return list(names)
 
 
-def _telling_columns(samples: list[Sample]) -> list[str]:
-    """Return the key, the title and the changed columns, with bookkeeping last.
+def _main_columns(samples: list[Sample]) -> list[str]:
+    """Return the key, the title and the changed columns, with those such as updated_at last.
 
-    The others follow if the user has looked the row up, or if it comes or goes and has no title of its own.
+    The other columns follow, apart from secrets, if the table has no key or a condition selected an unchanged
+    row. They also follow if the table has no title column and some sample is not an update.
     """
     names = _all_columns(samples)
     key = samples[0].key

@@ -37,7 +37,10 @@ def setup_sql(database: Database) -> str:
 
 
 def _grants(database: Database, role: str) -> list[str]:
-    """Return a GRANT for each role with which pgbr reaches the server, of its own databases' owners."""
+    """Return a GRANT for each role that pgbr uses on the server.
+
+    It makes the role a member of the roles that own objects in the databases to which it connects.
+    """
     owners_by_role = {role: set(server_facts(database).get("other_owners", []))}
     for neighbor, conninfo in repairable_neighbors(database):
         owners = server_facts(neighbor).get("other_owners", [])

@@ -36,7 +36,7 @@ INSTEAD_OF_SPLITTING = (
 INSTEAD_OF_SKIPPING = "Instead, correct these rows in the application, or first revert their later changes."
 KEEP_BOOKKEEPING = "Keep the later value of {}, which only records the row's last change."
 PASSING = "Such rows were deleted within seconds and no table refers to them, as with a session."
-# These conflicts keep a row that the mistake inserted, so nothing was to come back for them.
+# These conflicts concern rows that the mistake inserted, so skipping them leaves no old row missing.
 OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.REFERRED_TO)
 
 
@@ -85,7 +85,7 @@ class Advice:
 
     @property
     def instead_of_skipping(self) -> str:
-        """The way on for rows that were changed later, if skipping them would do harm."""
+        """The advice for rows that were changed later if skipping them would do harm, or else ""."""
         is_open = any(conflict.columns for conflict in self.remaining)
         return INSTEAD_OF_SKIPPING if self.against_skipping and is_open else ""
 
@@ -106,7 +106,7 @@ class Advice:
 
     @property
     def options(self) -> str:
-        """The options to add to the command that applies the preview. They may only preview it again."""
+        """The options to add to `--apply`. They include `--preview` if the result must be checked first."""
         words = []
         for name in self.keep_columns:
             words += ["--keep-column", name]
@@ -118,7 +118,10 @@ class Advice:
 
     @property
     def can_apply(self) -> bool:
-        """Keeping columns changes what skipping would do, so the two together need another preview."""
+        """Whether the advice can be applied without another preview.
+
+        Keeping columns changes which rows would be skipped, so doing both needs another preview.
+        """
         return not self.remaining or not (self.keep_columns or self.against_skipping)
 
     def bookkeeping(self, conflict: Conflict) -> list[str]:
@@ -126,7 +129,10 @@ class Advice:
         return [name for name in conflict.columns if name in self._bookkeeping_in(conflict.table)]
 
     def _bookkeeping_in(self, table: str) -> list[str]:
-        """An Undo's report has no outline, and neither has that of an earlier release."""
+        """Return the columns of a table that only record a row's last change.
+
+        The report of an Undo or of an earlier release has no outline, and lists only the timestamps.
+        """
         return self.report.outline_of(table).bookkeeping or self.report.change_times.get(table, [])
 
     def remedy(self, conflict: Conflict) -> str:
@@ -162,7 +168,10 @@ class Advice:
             yield SKIP_ADVICE if report.has_changes else "No other row needs a change."
 
     def _restores_anything(self) -> bool:
-        """Bookkeeping does not count, even in a table of its own. Only a preview's groups show that."""
+        """Return whether the repair brings back any rows or values, apart from columns such as updated_at.
+
+        Only a preview has the groups that show which updates changed nothing but such columns.
+        """
         rows = sum(one.inserted + one.updated + len(one.added_columns) for one in self.report.tables)
         for group in self.report.groups:
             others = set(group.columns).difference(self._bookkeeping_in(group.table))

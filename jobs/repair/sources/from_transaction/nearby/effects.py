@@ -1,4 +1,4 @@
-"""What nearby transactions wrote, so that those which did the same can share a line.
+"""Record the values that nearby transactions wrote, so that a preview can list similar ones together.
 
 Values are compared by their stored bytes. Only the simplest types are printed, because the others would need
 a temporary server.
@@ -44,7 +44,7 @@ class Effect:
 
     @property
     def shape(self) -> Hashable:
-        """The columns and tables that it changed, or None if it only touched rows."""
+        """The columns that it updated and the tables that it deleted from, or None if there are none."""
         return frozenset([*self.values, *self.deleted_from]) or None
 
     def add(self, root: int, columns: Sequence[Column], old: bytes, new: bytes) -> None:
@@ -80,9 +80,10 @@ class Effect:
 
 
 def sort_by_values(effects: Mapping[int, Effect]) -> dict[int, Hashable]:
-    """Return a key for each commit that wrote something, which is equal for those that did the same.
+    """Return a key by LSN that is equal for commits that wrote the same values to the same columns.
 
-    A value that is each transaction's own, as in a counter, does not keep them apart.
+    Values that differ in nearly every transaction, such as a counter's, are ignored. A commit without
+    recorded changes has no key.
     """
     by_shape: dict[Hashable, dict[int, Effect]] = defaultdict(dict)
     for lsn, effect in effects.items():
@@ -90,28 +91,35 @@ def sort_by_values(effects: Mapping[int, Effect]) -> dict[int, Hashable]:
             by_shape[effect.shape][lsn] = effect
     keys: dict[int, Hashable] = {}
     for shape, members in by_shape.items():
-        telling = _telling_values(list(members.values()))
+        distinguishing = _distinguishing_values(list(members.values()))
         for lsn, effect in members.items():
             written = {(one, frozenset(datums)) for one, datums in effect.values.items()}
-            keys[lsn] = shape, frozenset(written & telling)
+            keys[lsn] = shape, frozenset(written & distinguishing)
     return keys
 
 
-def _telling_values(effects: list[Effect]) -> set[tuple[Field, frozenset[bytes | None]]]:
-    """Return the values that several transactions wrote, and all values of a column that mostly has such."""
-    telling = set()
+def _distinguishing_values(effects: list[Effect]) -> set[tuple[Field, frozenset[bytes | None]]]:
+    """Return the values by which to group transactions that changed the same columns.
+
+    These are frequent values, Booleans, and all values of a column in which at least half are repeated.
+    """
+    distinguishing = set()
     for one in effects[0].values:
         counts = Counter(frozenset(effect.values[one]) for effect in effects)
         mostly_repeats = sum(count for count in counts.values() if count > 1) >= len(effects) / 2
         for datums, count in counts.items():
             if mostly_repeats or one.type_oid == BOOLEAN or count >= MIN_REPEATS:
-                telling.add((one, datums))
-    return telling
+                distinguishing.add((one, datums))
+    return distinguishing
 
 
 @dataclass(frozen=True)
 class Printer:
-    """`encoding` is Python's name for the database's. `labels` are by an enum's OID and its value's."""
+    """Converts stored values to text.
+
+    `encoding` is the Python codec of the database's encoding. `labels` has the label of each enum value, by
+    the OIDs of its type and of the value.
+    """
 
     encoding: str | None
     labels: Mapping[tuple[int, int], str]
@@ -119,7 +127,7 @@ class Printer:
     def describe(
         self, first_id: str, effects: Collection[Effect], selected: Iterable[Effect]
     ) -> NearbyValues:
-        """Return the values on which the transactions of a line agree, and their rows' titles."""
+        """Return the values that a group of transactions have in common, and the titles of their rows."""
         written = _merged(effects)
         of_mistake = _merged(selected)
         found = NearbyValues(first_id)

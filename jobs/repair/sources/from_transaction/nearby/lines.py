@@ -1,4 +1,4 @@
-"""Putting the nearby commits into lines, each with the transactions that did the same."""
+"""Group the nearby commits into the lines of a preview. Transactions with the same changes share a line."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MAX_IN_OTHER_LINE = 100  # More are the application's normal writes.
 
 @dataclass
 class Findings:
-    """What the rows of the commits have shown, by each commit's LSN."""
+    """Each commit's relation to the selected rows and the values that it wrote, by the commit's LSN."""
 
     relations: Mapping[int, Relation] = field(default_factory=dict)
     effects: dict[int, Effect] = field(default_factory=lambda: defaultdict(Effect))
@@ -32,7 +32,10 @@ class Findings:
 
 
 class Lines:
-    """`describe` names a commit's rows, or returns None if it must not be offered."""
+    """Builds the lines. `own` has the LSNs of the selected commits.
+
+    `describe` returns a commit with the names of its tables, or None if it must not be offered for a revert.
+    """
 
     def __init__(
         self, own: Collection[int], findings: Findings, describe: Callable[[RowChanges], Transaction | None]
@@ -44,7 +47,7 @@ class Lines:
         self._keys = sort_by_values(findings.effects)
 
     def arrange(self, commits: Sequence[RowChanges], unlisted: int, *, is_complete: bool) -> Nearby:
-        """`commits` include the selected ones, and start with the nearest."""
+        """Return the lines for `commits`, which include the selected ones and start with the nearest."""
         own_keys = {self._key(commit) for commit in commits if commit.lsn in self._own}
         groups: dict[tuple[Relation | None, Hashable], list[RowChanges]] = defaultdict(list)
         for commit in commits:
@@ -70,7 +73,7 @@ class Lines:
         return Nearby(related, others, unlisted, is_complete)
 
     def _key(self, commit: RowChanges) -> Hashable:
-        """If its rows were not read, only a commit's tables and kinds of change are known."""
+        """Return the key that groups a commit: its values, or else its tables and kinds of change."""
         kinds = frozenset((file, frozenset(rows)) for file, rows in commit.files.items())
         return self._keys.get(commit.lsn, kinds)
 
