@@ -46,12 +46,82 @@ SHARES_OPTIONS = {
 OBVIOUS = re.compile(
     r"the \w+'s name( in pgbr)?|name of the (new )?schedule|storage name|(job|backup) ID or a unique prefix"
     r"|a server, or any database on it|the name of the server, or of .*|backup ID .* of any scope"
+    r"|the new name|the member's username|the name of a database on the server"
 )
-# The help of these restore options repeats a section of the manual, so the page links to that section.
+# The help of these options repeats a section of the manual, so the page links to that section.
 EXPLAINED = {
     "mode": "See [Restore modes](reference.md#restore-modes).",
+    "format": "See [Formats and files](reference.md#formats-and-files).",
+    "as_table": "See [Keep newer rows](restore.md#keep-newer-rows).",
+    "advance_sequences": "See [IDs that were already issued](restore.md#ids-that-were-already-issued).",
     "missing_roles": "See [Roles on another server](roles.md#create-the-missing-roles).",
 }
+# For each command, the sections of guides that explain some of its options. The page only lists those.
+IN_GUIDES = {
+    "backup": {"[labels, pins and expiry](backups.md#labels-pins-and-expiry)": "--label --pin --expire-days"},
+    "undo": {"[a repair's conflicts](repair-reference.md#undo)": "--skip-conflicts --keep-column"},
+    "pitr routine": {"[alarms](monitoring-reference.md#alarms)": "--mark --dismiss"},
+    "pitr transactions": {"[runs](pitr.md#runs-of-similar-transactions)": "--run --ids"},
+    "storage import": {"[a bucket's earlier state](ransomware.md#recover-after-an-attack)": "--as-of"},
+    "repair": {
+        "[selections](repair.md#select-tables-columns-and-rows)": "--only --column --where --where-new",
+        "[periods](repair.md#revert-a-period)": "--until --group",
+        "[writing, as in a restore](#restore-options)": "--keep-days --lock-timeout",
+        "[conflicts](repair.md#conflicts)": "--skip-conflicts --keep-column --keep-bookkeeping --keep-table "
+        "--adjust-column --discard-edit --trust-keys --allow-overlaps",
+    },
+    "schedule add": {
+        "[retention](schedules.md#retention-gfs)": "--keep-last --keep-days --keep-hourly --keep-daily "
+        "--keep-weekly --keep-monthly --keep-yearly --keep-bytes --keep-tested",
+        "[re-runs](schedules.md#re-runs-after-transient-failures)": "--rerun-failed --give-way",
+        "[refreshes](refresh.md)": "--refresh --refresh-sql --refresh-strict",
+        "[health checks](monitoring.md#health-check-urls)": "--health-check-start --health-check-success "
+        "--health-check-failure",
+    },
+    "database repair-from-clone": {
+        "[clones](managed-repair.md)": "--two-clones --confirm-order --ca-file",
+    },
+    "pitr enable": {
+        "[the source's disk](recovery-reference.md#protecting-the-source)": "--max-retained-wal "
+        "--allow-unlimited-wal",
+        "[recovery settings](recovery-reference.md#recovery-settings)": "--recovery-setting "
+        "--reset-recovery-setting --no-enable",
+        "[a shorter retention](recovery-reference.md#shortening-the-retention)": "--delete-now",
+    },
+    "database edit": {
+        "[its settings](databases.md#a-databases-page)": "--protected --target-only --concurrency-limit",
+    },
+    "pitr disable": {"[the data and the slot](pitr.md#disable-it)": "--delete-data --slot-dropped"},
+    "config apply": {"[pruning](config-file.md#remove-and-rename-objects)": "--prune --name"},
+    "database switch-over": {
+        "[switching over](migrate.md#switch-over)": "--ignore-writes --use-target-role",
+    },
+}
+# Options that several commands have, each with its description under "Common options". An option counts
+# only if its help matches the pattern, because `--key-file` can also be a TLS key, for example.
+REPEATED = {
+    "--key-file PATH": (
+        r"(the )?private key",
+        "The private key of encrypted backups or WAL, used only for this command (- for stdin).",
+    ),
+    "--output PATH": (
+        r"a file, an existing directory",
+        "A file, an existing directory, or - for stdout (default: the current directory).",
+    ),
+    "--force": (r"overwrite an existing file", "Overwrite an existing file."),
+    "--unset OPTION": (
+        r"reset an option",
+        "Reset an option to its default, as in `--unset keep-daily`; repeatable.",
+    ),
+}
+# The help of an option that says no more than its name and value.
+SELF_EVIDENT = re.compile(
+    r"the new name|(enable|disable) the \w+|filter by \w+|TLS mode|the type of channel|the bucket's \w+"
+    r"|the access key ID|the container|the storage account|use path-style addressing|maximum parts per upload"
+    r"|skip the \w+ test|add the \w+ without enabling it|only pinned backups|remove the expiry date"
+)
+# A sentence of a command's description that the page's table of exit codes covers.
+EXIT_STATUS = re.compile(r" Exit with status 1 if [^.]+\.")
 # Text that Markdown could misread, or that is typed literally: a code span, URL, flag or wildcard.
 LITERAL = re.compile(
     r'`[^`]+`|"[^"]*\*[^"]*"|(?:\w+=)?\w+://[^\s,]*[^\s,.]|(?<![\w-])--[a-z][\w-]*|latest:NAME|\*'
@@ -66,7 +136,7 @@ def reference() -> str:
         [
             *parts,
             "## Common options",
-            _table(map(_row, _common())),
+            _common_options(),
             "## Dump options",
             _tool_options("pg_dump", _dump(), FIELDS),
             "## Restore options",
@@ -121,7 +191,7 @@ def _command(entry: Entry) -> str:
     if name == "backups list":
         return f"### {name}\n\nThe same as [`backups`](#backups)."
     heading = f"### {name}"
-    if entry.example:
+    if _needs_example(entry):
         heading += f"\n\n    pgbr {name} {entry.example}"
     if name == "web":  # Gunicorn parses its arguments.
         rows = re.findall(r"^  (-.+?)  +(.+)$", help_text.web_help(), re.MULTILINE)
@@ -133,7 +203,7 @@ def _command(entry: Entry) -> str:
         arguments = f" Django's arguments: {_names(actions)}." if actions else ""
         return f"{heading}\n\n{summary}.{arguments}"
     own, shared = _split_shared(actions)
-    sentences = [_sentence(parser.description or summary)]
+    sentences = [_sentence(EXIT_STATUS.sub("", parser.description or summary))]
     if shared:
         sentences.append(f"Accepts {shared}.")
     if name in SHARES_OPTIONS:
@@ -145,8 +215,49 @@ def _command(entry: Entry) -> str:
             sentences.append("Accepts `--json`.")
     elif lacking:
         sentences.append(f"Has no {' or '.join(lacking)}.")
-    rows = [row for action in _without_obvious(own) for row in _rows(action)]
-    return "\n\n".join([heading, " ".join(sentences), *([_table(rows)] if rows else [])])
+    own, lists = _split_listed(name, _without_obvious(own))
+    rows = [row for action in own for row in _rows(action)]
+    return "\n\n".join([heading, " ".join(sentences), *([_table(rows)] if rows else []), *lists])
+
+
+def _needs_example(entry: Entry) -> bool:
+    """Return whether a command is an everyday one, or has an argument that only its example shows."""
+    if not entry.example or entry.name == "web":
+        return False
+    if entry in GROUPS["Everyday commands"]:
+        return True
+    actions = visible_actions(parser_of(entry.name))
+    return _without_obvious(actions) != actions
+
+
+def _split_listed(name: str, actions: list[Action]) -> tuple[list[Action], list[str]]:
+    """Return the arguments that need a row in a command's table, and paragraphs that list the others."""
+    paragraphs = []
+    for link, flags in IN_GUIDES.get(name, {}).items():
+        by_flag = {flag: action for action in actions for flag in action.option_strings}
+        explained = [by_flag[flag] for flag in flags.split()]
+        paragraphs.append(f"For {link}: {_usages(explained)}.")
+        actions = _without(actions, explained)
+    evident = [action for action in actions if _is_self_evident(action)]
+    if evident:
+        paragraphs.append(f"Also accepts {_usages(evident)}.")
+    return _without(actions, evident), paragraphs
+
+
+def _is_self_evident(action: Action) -> bool:
+    return bool(action.option_strings and SELF_EVIDENT.fullmatch(action.help or ""))
+
+
+def _is_repeated(action: Action) -> bool:
+    if _usage(action) not in REPEATED:
+        return False
+    pattern, _ = REPEATED[_usage(action)]
+    return bool(re.match(pattern, action.help or ""))
+
+
+def _common_options() -> str:
+    repeated = [(f"`{usage}`", description) for usage, (_, description) in REPEATED.items()]
+    return _table([*map(_row, _common()), *repeated])
 
 
 def _second_names() -> str:
@@ -155,9 +266,9 @@ def _second_names() -> str:
 
 
 def _without_obvious(actions: list[Action]) -> list[Action]:
-    """Leave out a command's only positional argument if it is required and needs no description."""
+    """Leave out a command's positional arguments if all of them are required and need no description."""
     positionals = [action for action in actions if not action.option_strings]
-    if len(positionals) == 1 and positionals[0].required and OBVIOUS.fullmatch(positionals[0].help or ""):
+    if all(action.required and OBVIOUS.fullmatch(action.help or "") for action in positionals):
         return _without(actions, positionals)
     return actions
 
@@ -180,7 +291,7 @@ def _split_repeated(actions: list[Action], other: str) -> tuple[list[Action], st
 
 def _split_shared(actions: list[Action]) -> tuple[list[Action], str]:
     """Return a command's own arguments, and a phrase that refers to the shared ones besides `USUAL`."""
-    own = _without(actions, _common())
+    own = [action for action in _without(actions, _common()) if not _is_repeated(action)]
     common = [action for action in _without(actions, own) if action.option_strings[0] not in USUAL]
     phrases = [_names(sorted(common, key=lambda action: action.dest))]
     for title, shared in (("restore", _restore()), ("dump", _dump())):
@@ -214,7 +325,7 @@ def _tool_options(tool: str, actions: Sequence[Action], fields: Sequence[Field])
         if field.group != "common" and field.kind != "number" and field.name not in DESCRIBED
     }
     table = _table(_row(action) for action in actions if action.dest not in brief)
-    others = ", ".join(f"`{_usage(action)}`" for action in actions if action.dest in brief)
+    others = _usages(action for action in actions if action.dest in brief)
     return f"{table}\n\nThese options are named after those of `{tool}`. See `--help-all`: {others}."
 
 
@@ -233,6 +344,10 @@ def _usage(action: Action) -> str:
     if not action.option_strings:
         return f"[{value}]" if action.nargs in ("?", "*") else value
     return action.option_strings[0] + ("" if action.nargs == 0 else f" {value}")
+
+
+def _usages(actions: Iterable[Action]) -> str:
+    return ", ".join(f"`{_usage(action)}`" for action in actions)
 
 
 def _names(actions: Iterable[Action]) -> str:
