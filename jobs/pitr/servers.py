@@ -15,16 +15,14 @@ from django.contrib.auth.models import User
 from django.db.models import Q, QuerySet
 
 from jobs.access.roles import refusal_message
-from jobs.databases.conninfo import conninfo_for, server_facts
+from jobs.databases.conninfo import conninfo_for, server_facts, usable_conninfo
 from jobs.errors import Forbidden, NotFound
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, QueuedJob
 from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE
-from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.text import format_names
 
 MAX_LISTED_NAMES = 10
@@ -134,14 +132,6 @@ def default_targets(server: PitrServer, name: str) -> list[Database]:
     if server.is_standby and len({join_addresses(addresses_of(each)) for each in found}) > 1:
         return []
     return sorted(found, key=lambda each: (each.pk != server.database_id, each.user_id != server.user_id))
-
-
-def usable_conninfo(database: Database | None) -> Conninfo | None:
-    """Return a database's connection settings, or None if its URL is invalid or cannot be decrypted."""
-    try:
-        return conninfo_for(database) if database else None
-    except (CannotDecrypt, InvalidConninfo):
-        return None
 
 
 def name_on_server(database: Database) -> str:

@@ -11,10 +11,9 @@ from psycopg import sql
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role
-from jobs.databases.conninfo import server_facts
+from jobs.databases.conninfo import server_facts, usable_conninfo
 from jobs.errors import Conflict
 from jobs.models import Database
-from jobs.pitr.servers import usable_conninfo
 from jobs.restore.enqueue import require_visible
 from jobs.restore.extensions import timescaledb
 from jobs.restore.target_server.lock import TargetLock, find_database_name

@@ -22,7 +22,7 @@ from jobs.access.audit import object_type_of, record_action, record_event
 from jobs.access.destructive import one_message
 from jobs.access.roles import Role, require_role, visible_to
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import conninfo_for, usable_conninfo
 from jobs.databases.editing import DatabaseChange
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database
@@ -34,7 +34,6 @@ from jobs.pitr.servers import (
     known_addresses,
     require_superuser,
     server_for,
-    usable_conninfo,
 )
 from jobs.pitr.setup import teardown
 from jobs.pitr.setup.other_hosts import slot_address, slots_left

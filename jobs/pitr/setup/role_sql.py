@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from jobs.databases.conninfo import server_facts
+from jobs.databases.conninfo import server_facts, usable_conninfo
 from jobs.databases.memberships import grant_sql
 from jobs.models import Database
-from jobs.pitr.servers import repairable_neighbors, usable_conninfo
+from jobs.pitr.servers import repairable_neighbors
 from jobs.pitr.setup.preflight import RELOAD, SET_LIMIT
 from pgbr.util.text import quote_identifier
 

@@ -21,6 +21,7 @@ from django.db.models.functions import Coalesce, Now
 from jobs.access.audit import object_type_of, record_action, record_event
 from jobs.catalog import deletion
 from jobs.catalog.storages import is_reachable_here, store_for
+from jobs.databases.conninfo import usable_conninfo
 from jobs.errors import Conflict
 from jobs.metadata.lease import Lease
 from jobs.metadata.sql import delete_in_batches, sanitize_text
@@ -39,7 +40,6 @@ from jobs.pitr.servers import (
     lock_server,
     require_superuser,
     unfinished_jobs,
-    usable_conninfo,
 )
 from jobs.pitr.setup.other_hosts import OTHER_CLUSTER, WAS_STREAMED, slot_address
 from jobs.pitr.source import slot
