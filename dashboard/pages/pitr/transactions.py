@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 from urllib.parse import urlencode
-from uuid import UUID
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -22,8 +21,7 @@ from dashboard.pages.pitr.chart import Event
 from dashboard.pages.pitr.time_form import PointInTimeForm, optional_text_field
 from jobs.alarms.incidents import has_columns_again
 from jobs.errors import InvalidValue, ServiceError
-from jobs.models import PitrServer, RecoveryPoint, RestoreJob
-from jobs.models.history import REPAIR, Status
+from jobs.models import PitrServer, RecoveryPoint
 from jobs.pitr.recovery.times import parse_bound
 from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Listing, Query, list_transactions
@@ -37,7 +35,7 @@ from jobs.pitr.transactions.summary import (
 )
 from jobs.pitr.wal.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.windows import Chain, is_recoverable
-from jobs.repair.engine.repeats import transactions_of
+from jobs.repair.engine.repeats import Revert, reverted_transactions
 from jobs.runtime.request_limits import interactive_call
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import pluralize
@@ -65,6 +63,7 @@ class TransactionRow:
     columns: Sequence[tuple[DroppedColumn, str]] = ()
     rewritten: Sequence[tuple[TableCounts, str]] = ()
     reverted_url: str = ""
+    is_partly_reverted: bool = False
 
     @property
     def url(self) -> str:
@@ -131,7 +130,7 @@ def notable_transactions(server: PitrServer) -> list[TransactionRun]:
 def transaction_rows(
     server: PitrServer, chains: list[Chain], runs: Sequence[TransactionRun]
 ) -> list[TransactionRow]:
-    reverted = _reverting_jobs(server)
+    reverted = reverted_transactions(server)
     return [_row(server, chains, run, reverted) for run in runs]
 
 
@@ -141,24 +140,14 @@ def needs_selection(rows: Sequence[TransactionRow]) -> bool:
     return len(revertible) > 1 or any(not row.run.is_single for row in revertible)
 
 
-def _reverting_jobs(server: PitrServer) -> dict[str, UUID]:
-    """Return the repairs that have reverted a server's transactions, by transaction ID."""
-    repairs = RestoreJob.objects.filter(
-        mode=REPAIR, status=Status.COMPLETED, undone_at=None, recovery__server_id=str(server.pk)
-    )
-    found: dict[str, UUID] = {}
-    for repair, job_id in repairs.values_list("repair", "pk"):
-        found |= dict.fromkeys(transactions_of(repair or {}), job_id)
-    return found
-
-
 def _row(
-    server: PitrServer, chains: list[Chain], run: TransactionRun, reverted: Mapping[str, UUID]
+    server: PitrServer, chains: list[Chain], run: TransactionRun, reverted: Mapping[str, Revert]
 ) -> TransactionRow:
     remaining = [each for each in run.transactions if str(each.id) not in reverted]
     if not remaining:
-        job_id = reverted[str(run.last.id)]
-        return TransactionRow(run, reverted_url=reverse("admin:jobs_restorejob_change", args=[job_id]))
+        url = reverse("admin:jobs_restorejob_change", args=[reverted[str(run.last.id)].job_id])
+        is_partial = any(reverted[str(each.id)].is_partial for each in run.transactions)
+        return TransactionRow(run, reverted_url=url, is_partly_reverted=is_partial)
     # A run is too short to span a gap between windows, so checking its ends usually suffices.
     if not (_is_in_window(chains, run.first) and _is_in_window(chains, run.last)):
         remaining = [each for each in remaining if _is_in_window(chains, each)]

@@ -161,13 +161,19 @@ def test_server_page_keeps_an_accident_and_a_dropped_column_in_view_among_later_
 
 def test_server_page_offers_no_revert_for_a_repair_or_for_what_it_reverted(server, superuser):
     save(server, transaction(22), transaction(23, BATCH, by_pgbr=True))
-    source = {"recovery": {"server_id": str(server.pk)}, "repair": {"transaction": str(transaction(22).id)}}
+    result = {"tables": [{"name": "public.orders", "inserted": 1204}]}
+    repair = {"transaction": str(transaction(22).id), "result": result}
+    source = {"recovery": {"server_id": str(server.pk)}, "repair": repair}
     times = dict.fromkeys(("created_at", "started_at", "completed_at"), day(23))
     job = RestoreJob.objects.create(user=superuser, mode="repair", status="completed", **source, **times)
     client, path = browser(superuser), reverse("pitr-transactions", args=[server.pk])
     page = client.get(path).content.decode()
     assert (links(page, "Revert"), f'{job.pk}/change/">Reverted' in page) == ([], True)
-    RestoreJob.objects.update(undone_at=day(24))
+    RestoreJob.objects.update(repair=repair | {"keep_tables": ["lines"]})
+    assert f'{job.pk}/change/">Partly reverted' in client.get(path).content.decode()
+    RestoreJob.objects.update(repair=repair | {"result": {"tables": [{"name": "public.orders"}]}})
+    assert len(links(client.get(path).content.decode(), "Revert")) == 1  # That job changed nothing.
+    RestoreJob.objects.update(repair=repair, undone_at=day(24))
     assert len(links(client.get(path).content.decode(), "Revert")) == 1
 
 

@@ -175,7 +175,7 @@ def test_posted_transactions_are_reverted_together_and_a_migration_table_is_kept
     assert [ticked for _, ticked in groups.values()] == [True, True, False]
     done = apply(client, choose(client, page, group=values(page, "group", "note")), "shop")
     assert (streamed.run(NOTES), streamed.run("TABLE django_migrations")) == (["old"] * 4, [1])
-    assert link(client.post(listing, {"min_rows": "1"}), "Reverted") == done.wsgi_request.path
+    assert link(client.post(listing, {"min_rows": "1"}), "Partly reverted") == done.wsgi_request.path
 
 
 def test_period_from_a_recovery_point_to_a_time_is_previewed_again_with_both(streamed):
