@@ -16,7 +16,7 @@ from pgbr.postgres.dumpfiles.script.superuser import UNDEFINED
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.privileges import privilege_statements
 from pgbr.postgres.restore.scope import restore_scope
-from pgbr.util.text import pluralize, quote_identifier
+from pgbr.util.text import pluralize, quote_identifier, unquote_identifier
 
 MAX_SHOWN = 10
 NAME = r'(?:"[^"]*+")++|[^\s".,(;]++'
@@ -56,7 +56,7 @@ class Owners:
         elif found := OWNER_CHANGE.fullmatch(text):
             self._changes.append((self._search_path, found))
         elif self._flags.restores_privileges and (found := PRIVILEGE.fullmatch(text)):
-            self._privileges[found["object"], _unquote(found["role"])].append(text)
+            self._privileges[found["object"], unquote_identifier(found["role"])].append(text)
 
     def assign(self, session: Session, toc: Toc | None, skipped: Set[int]) -> list[str]:
         """Assign the objects of the script that was read, or of an archive. Return warnings."""
@@ -107,7 +107,7 @@ class Owners:
         self._add_statement(f"ALTER {kind_and_name} OWNER TO {quote_identifier(entry.owner)}")
 
     def _change_owner(self, session: Session, search_path: str, change: re.Match[str]) -> None:
-        schema, owner = _unquote(change["schema"] or ""), _unquote(change["role"])
+        schema, owner = unquote_identifier(change["schema"] or ""), unquote_identifier(change["role"])
         usable = session.execute(USABLE_OWNER, [schema, owner]).fetchone()
         if usable is None:
             return
@@ -118,7 +118,3 @@ class Owners:
         for grantee in (owner, session.info.user):  # The change merges the privileges of these two.
             statements += self._privileges.get((change["object"], grantee), [])
         session.execute("; ".join([search_path, *statements]).encode())
-
-
-def _unquote(name: str) -> str:
-    return name[1:-1].replace('""', '"') if name.startswith('"') else name.lower()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -14,6 +15,8 @@ SIZE_PATTERN = re.compile(
     r"(?P<number>\d{1,20}(?:\.\d{1,20})?)\s*(?P<unit>[kmgtp]i?b?|b)?", re.ASCII | re.IGNORECASE
 )
 MAX_NAMES_SHOWN = 10
+# PostgreSQL folds only the ASCII letters of an unquoted identifier.
+ASCII_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")  # PostgreSQL stores neither NUL nor lone surrogates.
 PERIODS = ((86400 * 365, "year"), (86400 * 30, "month"), (86400, "day"), (3600, "hour"), (60, "minute"))
 
@@ -140,3 +143,10 @@ def quote_identifier(name: str) -> str:
     """Quote a name as an SQL identifier."""
     doubled = name.replace('"', '""')
     return f'"{doubled}"'
+
+
+def unquote_identifier(identifier: str) -> str:
+    """Return the name that an SQL identifier stands for."""
+    if identifier.startswith('"'):
+        return identifier[1:-1].replace('""', '"')
+    return identifier.translate(ASCII_LOWERCASE)

@@ -20,6 +20,7 @@ from jobs.restore.access_check.model import (
 from pgbr.postgres.database_settings import PUBLIC
 from pgbr.postgres.dumpfiles.archive.entry import TextDecoder
 from pgbr.postgres.dumpfiles.archive.toc import RELATIONS, Toc
+from pgbr.util.text import unquote_identifier
 
 WORD = r'(?:(?:"[^"]*+")++|[\w$]++)'
 OBJECT = rf'({WORD}(?:\.{WORD})?(?:\((?:"[^"]*+"|[^()"]++)*+\))?)'
@@ -111,7 +112,7 @@ class RecordedAccess:
 
     def _read(self, text: str) -> None:
         if owner := OWNER.match(text):
-            self._find(owner[1]).owner = _unquote(owner[2])
+            self._find(owner[1]).owner = unquote_identifier(owner[2])
         elif policy := parse_policy(text):
             self._policies.append(policy)
         elif "ROW LEVEL SECURITY" in text:
@@ -133,7 +134,7 @@ def parse_policy(statement: str) -> Policy | None:
     name, table, kind, command, role_list, conditions = found.groups()
     return Policy(
         _parse_name(table),
-        _unquote(name),
+        unquote_identifier(name),
         is_permissive=(kind or "").upper() != "RESTRICTIVE",
         command=command or "ALL",
         roles=frozenset(map(_parse_role, re.findall(WORD, role_list or "PUBLIC"))),
@@ -160,13 +161,13 @@ def _parse_rights(kind: str, privileges: str) -> list[Right]:
     rights = []
     for privilege, column in PRIVILEGE.findall(privileges):
         possible = ("SELECT", "INSERT", "UPDATE") if column else PRIVILEGES[kind]
-        rights += [Right(name, _unquote(column)) for name in possible if privilege in (name, "ALL")]
+        rights += [Right(name, unquote_identifier(column)) for name in possible if privilege in (name, "ALL")]
     return rights
 
 
 def _parse_name(qualified_name: str) -> Name:
     ((schema, item, arguments),) = NAME_PARTS.findall(qualified_name)
-    return _comparable(Name(_unquote(schema), _unquote(item), arguments))
+    return _comparable(Name(unquote_identifier(schema), unquote_identifier(item), arguments))
 
 
 def _comparable(name: Name) -> Name:
@@ -176,10 +177,4 @@ def _comparable(name: Name) -> Name:
 
 
 def _parse_role(word: str) -> str:
-    return PUBLIC if word.upper() == "PUBLIC" else _unquote(word)
-
-
-def _unquote(word: str) -> str:
-    if word.startswith('"'):
-        return word[1:-1].replace('""', '"')
-    return word.lower()
+    return PUBLIC if word.upper() == "PUBLIC" else unquote_identifier(word)

@@ -13,7 +13,7 @@ from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.sql_tokens import tokenize
 from pgbr.postgres.dumpfiles.inventory import qualified_name
-from pgbr.util.text import format_names, quote_identifier
+from pgbr.util.text import format_names, quote_identifier, unquote_identifier
 
 IDENTIFIER = r'"(?:[^"]|"")+"|[^\s".]+'
 NAME = re.compile(rf"\s*(?:({IDENTIFIER})\.)?({IDENTIFIER})\s*")
@@ -33,13 +33,13 @@ def parse_new_name(
             Finding("stop", title, f"{format_names(map(qualified_name, selected))}.", "Select one table.")
         ]
     match = NAME.fullmatch(text)
-    if match is None or len(unquote(match[2]).encode()) > MAX_NAME_BYTES:
+    if match is None or len(unquote_identifier(match[2]).encode()) > MAX_NAME_BYTES:
         remedy = (
             f"Use name or schema.name, with at most {MAX_NAME_BYTES} bytes. "
             "Put names with spaces in double quotes."
         )
         return source, [Finding("stop", f"{text} is not a valid table name", remedy=remedy)]
-    key = unquote(match[1]) if match[1] else source[0], unquote(match[2])
+    key = unquote_identifier(match[1]) if match[1] else source[0], unquote_identifier(match[2])
     if existing.has(RELATION, *key):
         return key, [Finding("stop", f"{qualified_name(key)} already exists", remedy="Choose another name.")]
     if not existing.has("schema", "", key[0]):
@@ -82,10 +82,3 @@ def journal_for(schema: str, key: RelationKey, columns: list[DeclaredColumn], ow
 def _column_definition(column: DeclaredColumn) -> str:
     generated = f" GENERATED ALWAYS AS {column.generated} STORED" if column.generated else ""
     return f"{quote_identifier(column.name)} {column.type}{generated}"
-
-
-def unquote(identifier: str) -> str:
-    """Return the name that an SQL identifier stands for."""
-    if identifier.startswith('"'):
-        return identifier[1:-1].replace('""', '"')
-    return identifier.encode().lower().decode()  # PostgreSQL folds ASCII letters only.

@@ -221,6 +221,13 @@ def test_a_script_keeps_owners_in_its_own_encoding_and_search_path(cli):
     assert value(target, "SELECT array_agg(schemaname) FROM pg_tables WHERE tableowner = 'app'") == ["s"]
 
 
+def test_an_unquoted_name_keeps_its_capitals_outside_ascii(cli):
+    script = "CREATE SCHEMA Ärzte; CREATE TABLE Ärzte.visits (); ALTER TABLE Ärzte.visits OWNER TO app;"
+    target = cli.target(None)
+    cli.succeeds(cli.file(script.encode()), target, MANAGED)
+    assert value(target, "SELECT array_agg(schemaname) FROM pg_tables WHERE tableowner = 'app'") == ["Ärzte"]
+
+
 def test_numerous_large_objects_keep_their_owner(cli):
     server = servers.get(16)
     source, target = cli.target("", server), cli.target("", server)

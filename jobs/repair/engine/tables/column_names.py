@@ -6,10 +6,10 @@ import re
 import shlex
 from collections.abc import Collection, Mapping
 
-from jobs.restore.tables.as_table import unquote
 from jobs.restore.tables.queries import Table
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern, name_pattern
+from pgbr.util.text import unquote_identifier
 
 QUALIFIED = re.compile(r'(.+)\.((?:"[^"]*+")++|[^".]++)', re.DOTALL)
 
@@ -23,7 +23,7 @@ def name_argument(*parts: str) -> str:
 
 def find_column(text: str, names: Collection[str]) -> str | None:
     """Return the name that a user means: `text` itself, or else what it stands for in SQL."""
-    return next((name for name in (text, unquote(text)) if name in names), None)
+    return next((name for name in (text, unquote_identifier(text)) if name in names), None)
 
 
 def find_in_table(text: str, table: RelationKey, names: Collection[str]) -> str | None:
