@@ -5,6 +5,6 @@ This package has the settings, the entry points, and the libraries that know not
 
 from pgbr import compat
 
-__version__ = "1.4.0"
+__version__ = "1.5.0"
 
 compat.install()
