@@ -102,6 +102,7 @@ class _Check:
         self._check_timelines()
         stored = stored_position(self._server, self._source)
         if stored is not None:
+            self._check_shares_wal(stored)
             self._check_wal(stored)
         self._check_not_overtaken()
         self._check_base_backup(stored)
@@ -129,6 +130,14 @@ class _Check:
             f"run `{command('pitr disable')}` and then `{command('pitr enable')}`. What is stored stays "
             "recoverable."
         )
+
+    def _check_shares_wal(self, stored: Position) -> None:
+        """Refuse a source whose timeline branches off before all stored WAL.
+
+        That is the case if its history file was lost and replaced by a placeholder.
+        """
+        if not live_files(self._server).filter(start_lsn__lte=stored.end_lsn).exists():
+            raise OtherHistory(f"The server's timeline {self._source.timeline} starts before the stored WAL.")
 
     def _check_wal(self, stored: Position) -> None:
         if not self._has_reached(stored.records_end_lsn):
