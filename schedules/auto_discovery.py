@@ -176,10 +176,20 @@ def copied_plan(template: Schedule, row: Database) -> Plan:
 
 
 def unscheduled_databases(database: Database) -> list[Database]:
-    """Return the owner's databases on the server of `database` that need backups and have no schedule."""
-    names = discovery.registered_names(database.user, conninfo_for(database)).values()
-    rows = Database.objects.filter(user_id=database.user_id, name__in=names, target_only=False)
-    return list(rows.filter(schedules=None).order_by("name"))
+    """Return the owner's databases on the server of `database` that need backups, but that no schedule makes.
+
+    A database that was added several times is returned once, and needs only one enabled schedule.
+    """
+    enabled = Schedule.objects.filter(user_id=database.user_id, enabled=True)
+    scheduled = set(enabled.values_list("database_id", flat=True))
+    refreshed = set(enabled.values_list("refresh_target_id", flat=True))
+    found = []
+    for rows in discovery.registrations(database.user, conninfo_for(database)).values():
+        if any(row.pk in scheduled or row.pk in refreshed for row in rows):
+            continue
+        sources = [row for row in rows if not row.target_only]
+        found += sources[:1]
+    return sorted(found, key=lambda row: row.name)
 
 
 def _matches_patterns(database: Database, name: str) -> bool:

@@ -116,11 +116,16 @@ def classify_databases(
 
 def registered_names(owner: User, conninfo: Conninfo) -> dict[str, str]:
     """Return a user's registered databases on one server, as {name on the server: name in pgbr}."""
-    known: dict[str, str] = {}
+    return {name: rows[0].name for name, rows in registrations(owner, conninfo).items()}
+
+
+def registrations(owner: User, conninfo: Conninfo) -> dict[str, list[Database]]:
+    """Return a user's entries for each database on one server, oldest first, by its name on the server."""
+    known: dict[str, list[Database]] = {}
     for row in Database.objects.filter(user_id=owner.pk).select_related("user").order_by("created_at"):
         other = usable_conninfo(row)
         if other and other.server == conninfo.server:
-            known.setdefault(other.dbname, row.name)
+            known.setdefault(other.dbname, []).append(row)
     return known
 
 

@@ -39,7 +39,7 @@ class Command(UserCommand):
         parser.add_argument(
             "--schedule",
             metavar="NAME",
-            help="copy this schedule for each added database on the server that has none",
+            help="copy this schedule for each added database on the server without an enabled one",
         )
         super().add_arguments(parser)
 
@@ -48,13 +48,14 @@ class Command(UserCommand):
         database = find_database(user, options["name"])
         found = discovery.discover(database, by=user)
         adds = options["add"] or options["all"]
-        if not (adds or options["schedule"]):
+        template = options["schedule"]
+        if not adds and template is None:
             self._list(found, as_json=options["json"])
             return
         names = _names_to_register(found, options) if adds else []
         with transaction.atomic():
             registered = discovery.register_discovered(database, names, by=user) if names else []
-            scheduled = _copy_schedule(database, options["schedule"], user) if options["schedule"] else ""
+            scheduled = "" if template is None else _copy_schedule(database, template, user)
         if adds:
             self._report(registered, as_json=options["json"])
         if scheduled:
@@ -82,11 +83,19 @@ class Command(UserCommand):
 def _copy_schedule(database: Database, name: str, user: User) -> str:
     """Copy a schedule for each database on the server that has none, and return what was done."""
     template = services.find(database.user, name)
+    scope = template.scope
+    if not scope.is_full:
+        raise Refused(
+            f"The schedule {name} makes partial backups, which may have none of another database's rows: "
+            f"{scope.description}. Choose a schedule that makes full backups."
+        )
     rows = unscheduled_databases(database)
     for row in rows:
         services.create(row, copied_plan(template, row), by=user)
-    names = format_names(row.name for row in rows)
-    return f"Copied the schedule {name} for {names}." if rows else "No database needs a schedule."
+    if not rows:
+        return "No database needs a schedule."
+    copied = f"Copied the schedule {name} for {format_names(row.name for row in rows)}."
+    return copied if scope.is_complete else f"{copied} Their backups are {scope.description}."
 
 
 def warn_of_unscheduled(

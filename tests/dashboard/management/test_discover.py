@@ -3,6 +3,7 @@ from __future__ import annotations
 import shlex
 import uuid
 from collections.abc import Iterator
+from uuid import uuid4
 
 import pytest
 from django.contrib.auth.models import User
@@ -155,3 +156,37 @@ def test_a_database_that_is_only_a_target_gets_no_schedule(call: Call, nightly: 
 
     assert call("discover", "main", "--schedule", "nightly").code == 0
     assert Schedule.objects.count() == 1
+
+
+def test_a_disabled_schedule_does_not_count(call, nightly):
+    call("discover", "main", "--add", f"{MARK}crm", "--schedule", "nightly")
+    Schedule.objects.exclude(name="nightly").update(enabled=False)
+
+    assert call("discover", "main", "--schedule", "nightly").code == 0
+    assert crons(f"main-{MARK}crm") == ["30 2 * * *"]
+
+
+@pytest.mark.parametrize("is_first_a_target", [False, True])
+def test_a_database_that_was_added_twice_gets_one_schedule(call, nightly, is_first_a_target):
+    call("discover", "main", "--add", f"{MARK}crm")
+    Database.objects.exclude(name="main").update(target_only=is_first_a_target)
+    second = Database.objects.get(name=f"main-{MARK}crm")
+    second.pk, second.name, second.target_only = uuid4(), "again", False
+    second.save(force_insert=True)
+
+    for _ in range(2):
+        assert call("discover", "main", "--schedule", "nightly").code == 0
+    scheduled = Schedule.objects.exclude(name="nightly").get().database.name
+    assert scheduled == ("again" if is_first_a_target else f"main-{MARK}crm")
+
+
+def test_a_schedule_that_selects_objects_is_not_copied_and_exclusions_are_named(call, nightly):
+    add = ("discover", "main", "--add", f"{MARK}crm", "--schedule")
+    Schedule.objects.update(flags={"schemas": ["public"]})
+    assert "only schemas public" in call(*add, "nightly").err
+    assert call(*add, "").code == 2
+    assert (Database.objects.count(), Schedule.objects.count()) == (1, 1)
+
+    Schedule.objects.update(flags={"exclude_table_data": ["audit_log"]})
+    assert "without rows of audit_log" in call(*add, "nightly").err
+    assert crons(f"main-{MARK}crm") == ["30 2 * * *"]
