@@ -33,3 +33,12 @@ def test_the_job_fails_if_the_check_did_not_reach_the_end_and_its_advice_works(c
     target = cli.target(None)
 
     follow_advice(cli, target, cli.fails(cli.file(SCRIPT), target))
+
+
+@pytest.mark.parametrize(
+    "end", [b"COPY t (id) FROM stdin;\n1\n2", b"COPY t (id) FROM stdin;", b"INSERT INTO t VAL", b"SELECT 'a"]
+)
+def test_the_check_stops_a_script_that_ends_inside_a_statement_or_its_data(cli, end):
+    result = cli.check(cli.file(SCRIPT + end), cli.target(None))
+
+    assert "The file is truncated" in findings_text(result, "stop")

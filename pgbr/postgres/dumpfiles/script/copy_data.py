@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 from pgbr.postgres.dumpfiles.script.buffer import ScriptBuffer
-from pgbr.postgres.dumpfiles.script.errors import ScriptError
+from pgbr.postgres.dumpfiles.script.errors import ScriptError, ScriptTruncated
 from pgbr.postgres.dumpfiles.script.items import CopyData, CopyEnd, Statement
 from pgbr.postgres.dumpfiles.script.lexer import statement_words
 
@@ -45,7 +45,7 @@ def skip_rest_of_line(source: ScriptBuffer) -> None:
     """
     end = _line_end(source)
     if end < 0:
-        raise ScriptError(source.line, "the data of this COPY is missing. The file is truncated.")
+        raise ScriptTruncated(source.line, "the data of this COPY is missing. The file is truncated.")
     if not _REST_OF_LINE.fullmatch(source.text, source.start, end):
         raise ScriptError(
             source.line, "unexpected text follows COPY … FROM STDIN; on the same line. Remove it."
@@ -94,7 +94,7 @@ def read_copy_data(source: ScriptBuffer, line: int) -> Iterator[CopyData | CopyE
             yield CopyEnd()
             return
         if not source.read_more():
-            raise ScriptError(
+            raise ScriptTruncated(
                 line,
                 "the data of this COPY has no end marker (\\.). The file is truncated. If the marker is "
                 "there, remove the spaces around it.",

@@ -27,6 +27,10 @@ class ScriptError(PgToolsError):
         super().__init__(f"Line {line}: {reason}")
 
 
+class ScriptTruncated(ScriptError):
+    """A script ends inside a statement or its data."""
+
+
 class ScriptFailed(PgToolsError):
     """The server rejected a statement, or the connection was lost.
 

@@ -13,7 +13,7 @@ from pgbr.postgres.dumpfiles.script.copy_data import (
     refuse_rest_of_line,
     skip_rest_of_line,
 )
-from pgbr.postgres.dumpfiles.script.errors import ScriptError
+from pgbr.postgres.dumpfiles.script.errors import ScriptError, ScriptTruncated
 from pgbr.postgres.dumpfiles.script.items import Item, Quit, Restrict, Statement
 from pgbr.postgres.dumpfiles.script.lexer import (
     BLANK,
@@ -72,7 +72,7 @@ def next_statement(source: ScriptBuffer, *, standard_strings: bool) -> bytes:
         at = _plain_text_end(source, at, standard_strings)
         sign = source.masked_text[source.start + at : source.start + at + 1]
         if sign == b"":
-            raise ScriptError(
+            raise ScriptTruncated(
                 source.line,
                 "the file ends inside this statement. The file is truncated, or a semicolon is missing.",
             )
@@ -116,7 +116,7 @@ def _token_end(source: ScriptBuffer, at: int, *, standard_strings: bool) -> int:
         if end >= 0 and (end < len(source.masked_text) or source.ended):
             return end - source.start
         if not source.read_more() and end < 0:
-            raise ScriptError(
+            raise ScriptTruncated(
                 source.line,
                 "the file ends inside a string or comment of this statement. The file is truncated.",
             )
