@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from jobs.models.pitr import ChangeKind, RecoveryPoint, RoutineRule, counts_like
 from jobs.pitr.transactions.summary import Transaction
+from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import format_names
 
@@ -84,6 +85,15 @@ class Footprint:
         """A key that is equal for transactions that differ only in size."""
         return self.database, frozenset(self.sizes), self.details
 
+    @property
+    def reloaded(self) -> dict[str, int]:
+        """The inserts whose numbers must recur. A few rows in another table, such as a log, may vary."""
+        found = {}
+        for table, rows in self.filled.items():
+            if rows >= LARGE_ROWS or Change(ChangeKind.DELETE, table) in self.sizes:
+                found[table] = rows
+        return found
+
     def rule_for(self, change: Change) -> Change:
         """Return a change as its rule names it. A delete is routine only with the inserts that go with it."""
         if change.kind == ChangeKind.DELETE and self.filled:
@@ -95,7 +105,7 @@ class Footprint:
             smallest, largest = change.sizes_like(other.sizes[change])
             if not smallest <= size <= largest:
                 return False
-            if change.kind == ChangeKind.DELETE and not self.has_inserts_like(other.filled):
+            if change.kind == ChangeKind.DELETE and not self.has_inserts_like(other.reloaded):
                 return False
         return bool(self.sizes)
 

@@ -42,11 +42,8 @@ def mark_routine(server: PitrServer, change_id: str, *, by: User) -> list[Routin
                 min_size=smallest,
                 max_size=largest,
             )
-            inserts = rule.inserts or []
-            if named != change and part.footprint.filled not in inserts:
-                rule.inserts = [*inserts, part.footprint.filled]
-                is_changed = True
-                rule.save(update_fields=["inserts"])
+            if named != change:
+                is_changed |= _add_inserts(rule, size, part.footprint.reloaded)
             if is_changed:
                 record_action(by, "mark routine", server, rule=str(rule))
             rules.append(rule)
@@ -76,6 +73,26 @@ def remove_rule(server: PitrServer, rule_id: str, *, by: User) -> RoutineRule:
             record_action(by, "unmark routine", server, rule=str(rule))
             return rule
     raise NotFound(f"{server.name!r} has no routine rule with this ID. It may have been removed already.")
+
+
+def _add_inserts(rule: RoutineRule, deleted: int, reloaded: dict[str, int]) -> bool:
+    """Let a locked rule accept these inserts, and return whether it changed."""
+    # A rule from 1.4.0 for the same change accepts any inserts, and would hide what this one catches.
+    lenient = RoutineRule.objects.filter(
+        server_id=rule.server_id,
+        database_name=rule.database_name,
+        object_name=rule.object_name,
+        kind=rule.kind,
+        min_size__lte=deleted,
+        max_size__gte=deleted,
+        inserts__isnull=True,
+    )
+    lenient.update(inserts=[reloaded])
+    if reloaded in (rule.inserts or []):
+        return False
+    rule.inserts = [*(rule.inserts or []), reloaded]
+    rule.save(update_fields=["inserts"])
+    return True
 
 
 def _find_incident(server: PitrServer, incidents: list[Incident], change_id: str) -> Incident:

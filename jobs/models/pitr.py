@@ -440,6 +440,10 @@ def counts_like(rows: int) -> tuple[int, int]:
     return (rows + 1) // 2, rows * 2
 
 
+def _counts(rows_by_table: dict[str, int]) -> str:
+    return " and ".join(f"{rows:,} into {table}" for table, rows in sorted(rows_by_table.items()))
+
+
 class RoutineRule(ServerRow):
     """A change that a superuser marked as routine. Its sizes count rows or partitions, or are 1.
 
@@ -470,8 +474,9 @@ class RoutineRule(ServerRow):
         change += f" in {self.database_name}"
         if self.kind in (ChangeKind.DELETE, ChangeKind.UPDATE):
             change += f", {self.min_size:,} to {self.max_size:,} rows"
-            totals = [f"{sum(filled.values()):,}" for filled in self.inserts or ()]
-            return f"{change}, with half to twice {' or '.join(totals)} inserted" if totals else change
+            if not self.inserts or {} in self.inserts:
+                return change
+            return f"{change}, with half to twice these inserts: {' or '.join(map(_counts, self.inserts))}"
         if self.kind == ChangeKind.DROP_PARTITION:
             return f"{change}, {self.max_size:,} at a time"
         return change

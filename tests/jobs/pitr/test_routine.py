@@ -152,10 +152,10 @@ def test_rule_for_a_delete_with_inserts_does_not_cover_the_delete_alone(server, 
     assert f"DELETE from public.prices with INSERT into public.{filled}" in marked.text
 
 
-def reload(server, minutes, inserted):
-    """Save a transaction that replaces 1,000 prices, and whose trigger logs many more rows."""
+def reload(server, minutes, inserted, logged=5000):
+    """Save a transaction that replaces 1,000 prices, and that also writes to a log."""
     job = change(server, minutes, "prices", deleted=1000, inserted=inserted)
-    job.tables.append({"schema": "public", "table": "log", "inserted": 5000})
+    job.tables.append({"schema": "public", "table": "log", "inserted": logged})
     job.save()
     return job
 
@@ -176,15 +176,22 @@ def test_nightly_reload_does_not_hide_one_that_inserts_one_row(server, root):
     assert len(alarms(root)) == 1
 
 
-def test_stored_rule_accepts_any_inserts_until_the_change_is_marked_again(server, root, call):
+def test_a_few_rows_in_another_table_may_vary(server, root):
+    for night, logged in enumerate((12, 1, 4, 30, 2)):
+        reload(server, night * DAY + 5, 800, logged)
+    assert alarms(root) == []
+
+
+@pytest.mark.parametrize("min_size", [500, 490])
+def test_stored_rule_accepts_any_inserts_until_the_change_is_marked_again(server, root, call, min_size):
     RoutineRule.objects.create(
-        server=server, database_name=NAME, kind="delete", min_size=500, max_size=2000,
+        server=server, database_name=NAME, kind="delete", min_size=min_size, max_size=2000,
         object_name="public.prices with INSERT into public.log and public.prices",
     )  # fmt: skip
     full, short = reload(server, 9, 800), reload(server, 8, 1)
     assert alarms(root) == []
     mark = "routine_changes", server.name, "--user", server.user.username, "--mark"
-    assert "with half to twice 5,800 inserted" in call(*mark, full.public_id).out
+    assert "5,000 into public.log and 800 into public.prices" in call(*mark, full.public_id).out
     assert len(alarms(root)) == 1
-    assert "5,800 or 5,001" in call(*mark, short.public_id).out
+    assert "or 5,000 into public.log and 1 into public.prices" in call(*mark, short.public_id).out
     assert alarms(root) == []
