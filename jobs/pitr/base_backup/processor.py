@@ -56,7 +56,13 @@ from pgbr.storage.object_names import manifest_key
 
 STANDBY_RETRY_SECONDS = 30
 STANDBY_PATIENCE = timedelta(hours=1)  # After that, a full backup replaces an incremental that must wait.
-RELATION_FILE = re.compile(r"(?:global|(?:base|pg_tblspc/\d+/PG_[\d_]+)/(?P<database>\d+))/\d+")
+# The server names a tablespace's files by their real paths, which end like those in the catalog.
+RELATION_FILE = re.compile(r"(?:global|(?:base|PG_[\d_]+)/(?P<database>\d+))/\d+")
+# A TOAST table is reported as the table whose large values it holds.
+RELATION_OF_FILE = (
+    "SELECT coalesce(t.oid, c.oid)::regclass FROM pg_class c LEFT JOIN pg_class t ON t.reltoastrelid = c.oid "
+    "WHERE pg_relation_filepath(c.oid) LIKE '%{}'"
+)
 NO_NEW_CHECKPOINT = "manifest requires WAL from final timeline"
 AWAITS_CHECKPOINT = (
     "Waiting for the standby to replay a newer checkpoint. To start sooner, run `SELECT pg_switch_wal(); "
@@ -386,7 +392,7 @@ def _explain(error: psycopg.Error, log: str) -> str:
         )
     if isinstance(error, psycopg.errors.DataCorrupted) and (file := RELATION_FILE.search(log)):
         database = f"the database with OID {file['database']}" if file["database"] else "any database"
-        query = f"SELECT oid::regclass FROM pg_class WHERE pg_relation_filepath(oid) = '{file[0]}'"  # noqa: S608  # nosec B608
+        query = RELATION_OF_FILE.format(file[0])
         return (
             f"{message} The job's log lists the corrupt files. To identify {file[0]}, run `{query}` in "
             f"{database}. If it is an index, rebuild it with REINDEX INDEX. If it is a table, restore it "

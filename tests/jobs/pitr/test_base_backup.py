@@ -36,6 +36,7 @@ from pgbr.storage.base import StoreError
 from tests.jobs.backup.restore_tools import toolset
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.base_backups import query, server_row, start, start_queued, unpack
+from tests.jobs.pitr.test_tablespaces import create_tablespace
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -389,19 +390,36 @@ def test_base_backup_refuses_a_server_with_a_different_system_identifier(server,
     assert_nothing_left(source, tmp_path)
 
 
-def test_advice_for_a_corrupt_index_page_leads_to_a_base_backup(server, source):
-    query(source, "CREATE TABLE indexed AS SELECT generate_series(1, 1000) AS n")
-    query(source, "CREATE INDEX broken ON indexed (n)")
-    (path,) = query(source, "SELECT pg_relation_filepath('broken')")
+@pytest.mark.parametrize(
+    ("relation", "fix"),
+    [
+        ("'plain_index'", "REINDEX INDEX plain_index"),
+        ("'fast_index'", "REINDEX INDEX fast_index"),
+        ("reltoastrelid", "DROP TABLE indexed"),
+    ],
+)
+def test_advice_for_a_corrupt_page_leads_to_a_base_backup(server, source, relation, fix):
+    disk = create_tablespace(source, "fast")
+    large = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 5000) n)"
+    query(source, f"CREATE TABLE indexed AS SELECT {large} AS body, 0 AS n")
+    query(source, "INSERT INTO indexed (n) SELECT generate_series(1, 1000)")
+    query(source, "CREATE INDEX plain_index ON indexed (n)")
+    query(source, "CREATE INDEX fast_index ON indexed (n) TABLESPACE fast")
+    (path,) = query(
+        source, f"SELECT pg_relation_filepath({relation}) FROM pg_class WHERE relname = 'indexed'"
+    )
     query(source, "CHECKPOINT")
     try:
         with (source.cluster.data / path).open("r+b") as file:
             file.seek(16000)
             file.write(b"damage")
         error = start(server).result().error
-        assert f"OID {path.split('/')[1]}" in error
-        (name,) = query(source, error.split("`")[1])
-        query(source, f"REINDEX INDEX {name}")
+        assert f"OID {path.split('/')[-2]}" in error
+        assert query(source, error.split("`")[1]) == fix.split()[-1:]
+        query(source, fix)
+        query(source, "CHECKPOINT")
         assert start(server).result().status == "completed"
     finally:
-        query(source, "DROP TABLE indexed")
+        query(source, "DROP TABLE IF EXISTS indexed")
+        query(source, "DROP TABLESPACE fast")
+        disk.rmdir()
