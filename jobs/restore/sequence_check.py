@@ -23,7 +23,7 @@ NOTHING_TO_ADVANCE = Finding(
     "warn",
     "`--advance-sequences` has no effect, because no database is replaced",
     "Sequences get their positions from the source, so they may repeat IDs that its database has issued.",
-    "To continue after those IDs, replace that database: use `--mode replace` and omit `--as`.",
+    "Omit the option. To continue after those IDs, raise the sequences with setval() after the restore.",
 )
 
 

@@ -269,6 +269,8 @@ def test_the_option_warns_if_no_database_is_replaced_and_the_advice_works(cli):
     queued = cli.command(backup, target, "--as", name, ADVANCE)
     assert "has no effect" in queued.err
     completed(cli.restores.finish(queued.objects[0]["id"]))
+    assert "Omit the option" in queued.err
+    assert cli.succeeds(backup, target, "--as", cli.new_name(target)) == []
     assert cli.succeeds(backup, target, "--mode=replace", ADVANCE) == []
     assert ask(target) == 989
 
