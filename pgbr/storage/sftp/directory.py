@@ -16,7 +16,6 @@ from pgbr.storage.retry import Retrier
 from pgbr.storage.sftp.pool import POOL
 from pgbr.storage.sftp.session import (
     BAD_MESSAGE,
-    END_OF_FILE,
     FAILURE,
     NO_SUCH_FILE,
     PERMISSION_DENIED,
@@ -24,6 +23,7 @@ from pgbr.storage.sftp.session import (
     Attributes,
     Rejected,
     Session,
+    Truncated,
 )
 from pgbr.storage.sftp.transport import Account, ConnectionFailed
 from pgbr.util.text import UNSTORABLE
@@ -113,9 +113,9 @@ class Directory:
             yield
         except ConnectionFailed as error:
             raise StoreError(f"{failed}. {error}", transient=error.transient) from error
+        except Truncated as error:
+            raise StoreError(f"{failed}: it was truncated while it was being read.") from error
         except Rejected as error:
-            if error.code == END_OF_FILE:
-                raise StoreError(f"{failed}: it was truncated while it was being read.") from error
             if error.code == NO_SUCH_FILE:
                 hint = "Check the directory, and that no other program modifies it."
             elif error.code == PERMISSION_DENIED:

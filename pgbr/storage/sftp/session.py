@@ -72,6 +72,13 @@ class Rejected(Exception):
         self.code = code
 
 
+class Truncated(Rejected):
+    """A file ended before the range that was being read.
+
+    The status alone does not mean this: a gateway also sends it when its connection to a remote ends.
+    """
+
+
 class Attributes(NamedTuple):
     size: int
     mode: int
@@ -203,7 +210,7 @@ class Session:
     def read(self, path: str, start: int, end: int) -> Iterator[bytes]:
         """Yield a range of a file in order, with up to `WINDOW_BYTES` requested ahead.
 
-        Raise `Rejected` with `END_OF_FILE` if the file is shorter.
+        Raise `Truncated` if the file is shorter.
         """
         handle = self.open(path, READ)
         pending: deque[tuple[int, int, int]] = deque()
@@ -216,7 +223,12 @@ class Session:
                 pending.append(request(start, min(self.read_block, end - start)))
                 start += pending[-1][2]
             sent, offset, size = pending.popleft()
-            data = self.reply(sent, Packet.DATA).string()
+            try:
+                data = self.reply(sent, Packet.DATA).string()
+            except Rejected as error:
+                if error.code == END_OF_FILE:
+                    raise Truncated(error.code, str(error)) from error
+                raise
             if not 0 < len(data) <= size:
                 raise ConnectionFailed(NOT_SFTP)
             if len(data) < size:  # A server may send less than was requested.

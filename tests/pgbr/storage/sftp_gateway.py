@@ -7,6 +7,7 @@ Run as `python3 sftp_gateway.py SFTP_SERVER HABITS`, where HABITS is a JSON file
   "sequential" also rejects a write that is not at the file's end, as it does without one. "refused" rejects
   opening an existing file for writing.
 - "write_error": the text with which every write fails.
+- "write_status": the status code of that failure, instead of the general one.
 - "no_disk": statvfs reports zeros.
 - "busy": a file cannot be opened for reading.
 
@@ -40,8 +41,8 @@ def send(stream: IO[bytes], packet: bytes) -> None:
     stream.flush()
 
 
-def failure(request: bytes, text: str) -> bytes:
-    return bytes([STATUS]) + request[1:5] + struct.pack(">I", FAILURE) + string(text.encode()) + string(b"")
+def failure(request: bytes, text: str, code: int = FAILURE) -> bytes:
+    return bytes([STATUS]) + request[1:5] + struct.pack(">I", code) + string(text.encode()) + string(b"")
 
 
 def delay(seconds: float) -> None:
@@ -77,7 +78,8 @@ class Gateway:
         if kind == WRITE:
             offset, size = struct.unpack_from(">QI", request, at)
             if "write_error" in habits or (reopen == "sequential" and offset != self.ends[first]):
-                return failure(request, habits.get("write_error", "Illegal seek"))
+                text = habits.get("write_error", "Illegal seek")
+                return failure(request, text, habits.get("write_status", FAILURE))
             self.ends[first] = offset + size
         return self.forward(request)
 

@@ -186,3 +186,15 @@ def test_sftp_write_error_mentions_disk_space_only_if_the_server_reports_a_full_
     assert "space" not in str(error)
     configure_gateway(server, write_error="write: no space left on device", no_disk=True)
     failure(lambda: save(store, KEY, b"data"), "Free space on the server")
+
+
+def test_end_of_file_status_means_a_truncated_file_only_when_reading(server: Sshd, gateway: Gateway) -> None:
+    store = gateway()
+    save(store, KEY, LARGE)
+    chunks = store.read(KEY)
+    next(chunks)
+    (server.home / "backups" / KEY).write_bytes(b"")
+    failure(lambda: list(chunks), "truncated while it was being read")
+
+    configure_gateway(server, write_error="unexpected EOF", write_status=protocol.END_OF_FILE)
+    failure(lambda: save(store, "db/other", b"data"), '"unexpected EOF". Look for the cause')
