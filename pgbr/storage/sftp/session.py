@@ -13,6 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from copy import copy
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -65,7 +66,7 @@ class Packet(IntEnum):
 
 
 class Rejected(Exception):
-    """The server answered a request with an error status. The session remains usable."""
+    """The server answered a request with an error status."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text or f"error {code}")
@@ -131,6 +132,7 @@ class Session:
     """A logged-in connection, for one thread at a time.
 
     Methods raise `Rejected`. After `ConnectionFailed` or `StoreInterrupted`, the session must be closed.
+    It remains usable after `Rejected`, unless that came from `send_write`.
     """
 
     def __init__(self, account: Account, seconds: int, stop: StopCheck) -> None:
@@ -160,15 +162,14 @@ class Session:
     def send(self, kind: Packet, fields: bytes, data: bytes = b"") -> int:
         request = self._last_id = (self._last_id + 1) % 2**32
         self._replies[request] = None
-        self.transport.send(struct.pack(">IBI", 5 + len(fields) + len(data), kind, request) + fields, data)
+        header = struct.pack(">IBI", 5 + len(fields) + len(data), kind, request)
+        check = self._raise_if_rejected if kind == Packet.WRITE else None
+        self.transport.send(header + fields, data, while_blocked=check)
         return request
 
     def reply(self, request: int, expected: Packet = Packet.STATUS) -> Fields:
         while (answer := self._replies[request]) is None:
-            kind, fields = self._next_packet()
-            if self._replies.get(answered := fields.number(), False) is not None:
-                raise ConnectionFailed(NOT_SFTP)
-            self._replies[answered] = kind, fields
+            self._receive_reply()
         del self._replies[request]
         kind, fields = answer
         if kind == Packet.STATUS and (code := fields.number()) != OK:
@@ -346,6 +347,27 @@ class Session:
                 _, self.read_block, self.write_block = (
                     max(min(fields.number(8) or SAFE_BLOCK_BYTES, MAX_BLOCK_BYTES), 1024) for _ in range(3)
                 )
+
+    def _raise_if_rejected(self) -> None:
+        """Raise `Rejected` and close the session if an answer that has already arrived is an error.
+
+        A server may stop reading after a failed write, so the request that is being sent may never finish.
+        """
+        received = self.transport.received
+        while len(received) >= 4 + int.from_bytes(received[:4]):
+            request, kind, fields = self._receive_reply()
+            if kind == Packet.STATUS and copy(fields).number() != OK:
+                self.close()
+                self.reply(request)
+
+    def _receive_reply(self) -> tuple[int, int, Fields]:
+        """Wait for the next answer, keep it for `reply`, and return its request's id, type and fields."""
+        kind, fields = self._next_packet()
+        request = fields.number()
+        if request not in self._replies or self._replies[request] is not None:
+            raise ConnectionFailed(NOT_SFTP)
+        self._replies[request] = kind, fields
+        return request, kind, fields
 
     def _next_packet(self) -> tuple[int, Fields]:
         received = self.transport.received

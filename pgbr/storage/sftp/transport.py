@@ -8,7 +8,7 @@ import select
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -111,12 +111,15 @@ class Transport:
     def is_open(self) -> bool:
         return not self._closed.is_set() and self._popen is not None and self._popen.poll() is None
 
-    def send(self, *parts: bytes) -> None:
+    def send(self, *parts: bytes, while_blocked: Callable[[], None] | None = None) -> None:
+        """Send the parts. `while_blocked` can inspect `received` before each wait for the server."""
         rest = [memoryview(part) for part in parts if part]
         while rest:
             try:
                 count = os.writev(self._stdin, rest)
             except BlockingIOError:
+                if while_blocked is not None:
+                    while_blocked()
                 self._wait(to_send=True)
                 continue
             except OSError:

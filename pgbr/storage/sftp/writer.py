@@ -142,6 +142,9 @@ class SftpWriter(Writer):
                     try:
                         step(session)
                     except Rejected as error:
+                        if not session.is_reusable:  # A request would queue behind the unanswered writes.
+                            self._disconnect()
+                            session = self._session = self._directory.connect(self._stop)
                         self._directory.explain_full_disk(session, self._key, error)
                         raise
                 except ConnectionFailed:

@@ -8,6 +8,7 @@ Run as `python3 sftp_gateway.py SFTP_SERVER HABITS`, where HABITS is a JSON file
   opening an existing file for writing.
 - "write_error": the text with which every write fails.
 - "write_status": the status code of that failure, instead of the general one.
+- "stalls": after a failed write, the connection reads and answers nothing more.
 - "no_disk": statvfs reports zeros.
 - "busy": a file cannot be opened for reading.
 
@@ -58,6 +59,7 @@ class Gateway:
         self.habits = habits
         self.server = subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self.ends: dict[bytes, int] = {}  # by the handle of each file that is open for writing
+        self.write_failed = False
 
     def forward(self, request: bytes) -> bytes:
         send(cast("IO[bytes]", self.server.stdin), request)
@@ -71,6 +73,8 @@ class Gateway:
         if kind == CLOSE and self.ends.pop(first, None) is not None:
             name = "close"
         delay(habits.get("delays", {}).get(name, 0))
+        if self.write_failed and habits.get("stalls"):
+            delay(600)
         if name == "statvfs" and habits.get("no_disk"):
             return bytes([EXTENDED_REPLY]) + request[1:5] + bytes(88)
         if kind == OPEN:
@@ -78,6 +82,7 @@ class Gateway:
         if kind == WRITE:
             offset, size = struct.unpack_from(">QI", request, at)
             if "write_error" in habits or (reopen == "sequential" and offset != self.ends[first]):
+                self.write_failed = True
                 text = habits.get("write_error", "Illegal seek")
                 return failure(request, text, habits.get("write_status", FAILURE))
             self.ends[first] = offset + size

@@ -198,3 +198,12 @@ def test_end_of_file_status_means_a_truncated_file_only_when_reading(server: Ssh
 
     configure_gateway(server, write_error="unexpected EOF", write_status=protocol.END_OF_FILE)
     failure(lambda: save(store, "db/other", b"data"), '"unexpected EOF". Look for the cause')
+
+
+@pytest.mark.parametrize("size", [WINDOW_BYTES // 4, len(LARGE)], ids=["all sent", "still sending"])
+def test_a_rejected_sftp_write_is_reported_without_waiting_for_the_writes_behind_it(
+    server: Sshd, gateway: Gateway, size: int
+) -> None:
+    store = gateway(retry_seconds=0, write_error="closed pipe", stalls=True)
+    failure(lambda: save(store, KEY, LARGE[:size]), '"closed pipe". Look for the cause')
+    assert stored(server) == {}
