@@ -14,7 +14,8 @@ from jobs.alarms.incident_sample import sample_points, sample_transactions
 from jobs.alarms.routine import Footprint, add_up_partitions, find_routine
 from jobs.models import RestoreJob
 from jobs.models.history import DRILL, PREVIEW, Status
-from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint, RoutineRule
+from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint
+from jobs.models.routine import RoutineRule
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.points.scrubs import is_scrub
 from jobs.pitr.servers import server_covering

@@ -9,7 +9,8 @@ from datetime import datetime, timedelta
 from functools import cached_property
 from typing import NamedTuple
 
-from jobs.models.pitr import ChangeKind, RecoveryPoint, RoutineRule, counts_like
+from jobs.models.pitr import RecoveryPoint
+from jobs.models.routine import ChangeKind, RoutineRule, counts_like
 from jobs.pitr.transactions.summary import Transaction
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from pgbr.postgres.dumpfiles.patterns import name_pattern

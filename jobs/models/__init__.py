@@ -35,13 +35,13 @@ from jobs.models.pitr import (
     LargeTransaction,
     PitrServer,
     RecoveryPoint,
-    RoutineRule,
     WalFile,
     WalGap,
     WalTimeline,
 )
 from jobs.models.queue import QueuedJob
 from jobs.models.repair import DeletedRepair, RepairChunk
+from jobs.models.routine import RoutineRule
 from jobs.models.second_factor import SecondFactor
 from jobs.models.storage import BackupCopy, Storage, StoredVersion, Upload, UsageSample
 from jobs.models.team import Membership, Team
