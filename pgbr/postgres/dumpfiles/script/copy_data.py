@@ -96,8 +96,8 @@ def read_copy_data(source: ScriptBuffer, line: int) -> Iterator[CopyData | CopyE
         if not source.read_more():
             raise ScriptTruncated(
                 line,
-                "the data of this COPY has no end marker (\\.). The file is truncated. If the marker is "
-                "there, remove the spaces around it.",
+                "the data of this COPY has no end marker (\\.). The file is truncated. Use another copy, "
+                "or create the dump again. If the marker is there, remove the spaces around it.",
             )
 
 

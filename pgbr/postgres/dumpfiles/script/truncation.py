@@ -10,8 +10,8 @@ HEADER = b"-- PostgreSQL database dump"
 _MARKER = re.compile(rb"^[ \t]*" + HEADER + rb"( complete)?[ \t\r]*$", re.MULTILINE)
 NO_CLOSING_COMMENT = (
     "the closing comment of pg_dump is missing, so the file may be truncated. Use another copy, or create "
-    "the dump again. If you are sure that it is complete, add the line "
-    '"-- PostgreSQL database dump complete" after the last statement of the dump.'
+    "the dump again. Keys, indexes and grants come last, so check that it has them. If it is complete, add "
+    'the line "-- PostgreSQL database dump complete" after the last statement of the dump.'
 )
 OTHER_KEY = "the dump before it is truncated. Use another copy, or create the dump again."
 
