@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from datetime import timedelta
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
@@ -23,11 +24,13 @@ from jobs.metadata.connections import shared_connection
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
 from jobs.models.storage import CopyState
 from jobs.queue.job import Job
-from jobs.runtime.control import JobControl
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.storage.base import ObjectMissing, Store, StoreError
 from pgbr.storage.object_names import globals_key, manifest_key
 from pgbr.storage.retry import single_attempt
+
+if TYPE_CHECKING:  # Light commands import this module, and run no job.
+    from jobs.runtime.control import JobControl
 
 CORRUPT_RECHECK_DELAY = timedelta(minutes=1)
 # How long a request may still reach the storage after its sender has died or timed out.

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from django.conf import settings
 from django.utils.module_loading import import_string
@@ -15,7 +15,9 @@ from django.utils.module_loading import import_string
 from jobs.kinds import kind_of_payload
 from jobs.queue.job import Job
 from jobs.runtime import scratch
-from jobs.runtime.control import JobControl
+
+if TYPE_CHECKING:  # Light commands import this module, and run no job.
+    from jobs.runtime.control import JobControl
 
 
 @dataclass(frozen=True)
