@@ -176,9 +176,9 @@ def copied_plan(template: Schedule, row: Database) -> Plan:
 
 
 def unscheduled_databases(database: Database) -> list[Database]:
-    """Return the owner's databases on the server of `database` that need backups, but that no schedule makes.
+    """Return the owner's databases on the server of `database` that need backups and have no schedule.
 
-    A database that was added several times is returned once, and needs only one enabled schedule.
+    A database that was added several times is returned once. Disabled schedules do not count.
     """
     enabled = Schedule.objects.filter(user_id=database.user_id, enabled=True)
     scheduled = set(enabled.values_list("database_id", flat=True))

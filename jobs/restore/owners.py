@@ -107,7 +107,8 @@ class Owners:
         self._add_statement(f"ALTER {kind_and_name} OWNER TO {quote_identifier(entry.owner)}")
 
     def _change_owner(self, session: Session, search_path: str, change: re.Match[str]) -> None:
-        schema, owner = unquote_identifier(change["schema"] or ""), unquote_identifier(change["role"])
+        schema = unquote_identifier(change["schema"] or "")
+        owner = unquote_identifier(change["role"])
         usable = session.execute(USABLE_OWNER, [schema, owner]).fetchone()
         if usable is None:
             return

@@ -194,7 +194,8 @@ def _current_notes() -> list[str]:
 
 def _note_removed_hosts(server: PitrServer, old: Database, new: Database, notes: list[str]) -> None:
     """Name the hosts that may have the slot, and that a URL with several hosts has lost."""
-    before, after = usable_conninfo(old), usable_conninfo(new)
+    before = usable_conninfo(old)
+    after = usable_conninfo(new)
     if before is None or after is None or len(before.split_hosts()) == 1:
         return
     for host in sorted(before.split_hosts().keys() - after.split_hosts().keys()):

@@ -133,7 +133,10 @@ class SourceReader:
         folder: Path,
         control: JobControl,
     ) -> None:
-        self._job, self._selection, self._keys, self._history = job, order.selection, order.keys, history
+        self._job = job
+        self._selection = order.selection
+        self._keys = order.keys
+        self._history = history
         self._lock, self._folder, self._control = lock, folder, control
         self._restore = _TableRestore.of(order)
         self._dumps = folder / "dumps"

@@ -54,7 +54,7 @@ def add_referring(
 ) -> None:
     """Add the tables that refer to `live` to `changes`, with warnings.
 
-    If the repair `has_updates`, it restores the references of its own tables too.
+    If the repair `has_updates`, it also restores the references in the selected tables.
     """
     selected = [table.live.table.oid for table in plan.tables]
     is_narrowed = bool(plan.narrowings)
