@@ -231,7 +231,7 @@ class Receiver:
         else:
             timeline, is_gap = source.timeline, True
             lsn = segment_start(source.flush_lsn - 1, segment_bytes_of(server))
-        if is_gap:
+        if is_gap or resume.is_unrelated(server, stored):
             resume.record_gap(server, stored, lsn)
             self._removed_lsn, self._gap_check_due = None, 0.0
         return Position(timeline, lsn, lsn)

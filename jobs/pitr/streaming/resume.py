@@ -19,6 +19,12 @@ REMOVED = (
     "The server removed WAL before pgbr had stored it, because the replication slot was lost, given up, "
     "missing after a failover, or dropped in order to run with wal_level=minimal."
 )
+UNRELATED = "The server's timeline history has none of the timelines whose WAL is stored."
+
+
+def is_unrelated(server: PitrServer, stored: Position | None) -> bool:
+    """Return whether WAL is stored, but none on the source's timelines, as after it lost its history file."""
+    return stored is None and live_files(server).exists()
 
 
 def record_gap(server: PitrServer, stored: Position | None, next_lsn: int) -> None:
@@ -26,7 +32,8 @@ def record_gap(server: PitrServer, stored: Position | None, next_lsn: int) -> No
     if stored is not None and (next_lsn <= stored.end_lsn or _is_pause(server, next_lsn)):
         return
     since = f"from {format_lsn(stored.end_lsn)} " if stored else ""
-    _record_once(server, REMOVED, f" The WAL {since}up to {format_lsn(next_lsn)} is missing.")
+    cause = UNRELATED if is_unrelated(server, stored) else REMOVED
+    _record_once(server, cause, f" The WAL {since}up to {format_lsn(next_lsn)} is missing.")
 
 
 def request_base_backup_after_gap(server: PitrServer) -> None:

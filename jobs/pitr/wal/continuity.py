@@ -134,7 +134,7 @@ class _Check:
     def _check_shares_wal(self, stored: Position) -> None:
         """Refuse a source whose timeline branches off before all stored WAL.
 
-        That is the case if its history file was lost and replaced by a placeholder.
+        That is the case if its history file was lost, and someone wrote one with a made-up switch point.
         """
         if not live_files(self._server).filter(start_lsn__lte=stored.end_lsn).exists():
             raise OtherHistory(f"The server's timeline {self._source.timeline} starts before the stored WAL.")

@@ -7,10 +7,12 @@ import pytest
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.models import PitrServer
+from jobs.pitr.wal.continuity import why_not_continued
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.wal.receive import identify
 from tests.dashboard.management.conftest import call as call
+from tests.jobs.pitr import sources
 from tests.jobs.pitr.into_service import as_owner, recovered, shell
 from tests.jobs.pitr.streamed import run
 from tests.jobs.pitr.streaming import protect, streaming, wait_until_stored
@@ -59,6 +61,11 @@ def test_advice_also_works_for_a_server_with_stored_wal(
     database = register(superuser, "shop", source.url("shop"), by=superuser)
     with streaming(protect(database, superuser)) as live:
         live.catch_up()
+    # With the slot in the new timeline's first segment, no request for WAL fails and reveals a gap.
+    run(
+        source,
+        "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) FROM pg_replication_slots",
+    )
     promote(source)
     promoted = datetime.now(UTC)
 
@@ -70,6 +77,45 @@ def test_advice_also_works_for_a_server_with_stored_wal(
     end = wait_until_stored(PitrServer.objects.get(enabled=True))
     with recovered(call, source, end) as ask:
         assert ask("SELECT id FROM orders ORDER BY id") == [1, 2]
+
+
+@pytest.mark.parametrize("major", [sources.FIXED_17, 18])
+def test_advice_does_not_harm_a_server_that_summarizes_its_wal(make_source, superuser, tmp_path, major):
+    source = make_source(major)
+    # Like pgbr's slot, which cannot advance without the file, it keeps WAL of the first timeline.
+    run(source, "SELECT pg_create_physical_replication_slot('kept', true)", "CREATE TABLE orders (id int)")
+    promote(source)
+    run(source, "SELECT pg_switch_wal()", "CHECKPOINT")
+    database = register(superuser, "shop", source.url("shop"), by=superuser)
+
+    lose_history_and_follow_advice(source, database, tmp_path)
+
+    sources.configure(source, summarize_wal="on")
+    until(lambda: has_summarized(source, "summarized_tli = 2"), "the summarizer has reached timeline 2")
+    run(source, "INSERT INTO orders VALUES (1)", "CHECKPOINT", "INSERT INTO orders VALUES (2)")
+    source.stop("immediate")
+    source.start()
+    ((lsn,),) = run(source, "SELECT pg_current_wal_lsn()")
+    run(source, "INSERT INTO orders VALUES (3)", "CHECKPOINT")
+    until(lambda: has_summarized(source, f"summarized_lsn >= '{lsn}'"), "the summarizer has caught up")
+    assert run(source, "SELECT id FROM orders ORDER BY id") == [(1,), (2,), (3,)]
+
+
+def test_a_made_up_switch_before_the_stored_wal_starts_a_new_history(make_source, superuser, tmp_path):
+    source = make_source(17)
+    database = register(superuser, "shop", source.url("shop"), by=superuser)
+    server = protect(database, superuser)
+    with streaming(server) as live:
+        live.catch_up()
+    promote(source)
+
+    (source.cluster.data / "pg_wal/00000002.history").write_text("1\t0/1\tunknown\n")
+
+    assert "starts before the stored WAL" in why_not_continued(server, conninfo_for(database), tmp_path)
+
+
+def has_summarized(source, condition):
+    return run(source, f"SELECT {condition} FROM pg_get_wal_summarizer_state()") == [(True,)]
 
 
 def has_window_after(moment):
