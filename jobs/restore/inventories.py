@@ -18,7 +18,6 @@ from pgbr.postgres.dumpfiles.archive import cancellation, limits
 from pgbr.postgres.dumpfiles.archive.contents import MAX_EMPTY_BYTES, Contents, data_entries
 from pgbr.postgres.dumpfiles.archive.inputs import close_chunks
 from pgbr.postgres.dumpfiles.inventory import Inventory, archive_inventory, qualified_name
-from pgbr.postgres.dumpfiles.script.errors import ScriptTruncated
 from pgbr.postgres.dumpfiles.script.inventory import scan_script
 from pgbr.postgres.introspect.live_tables import has_rows, list_tables
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -84,8 +83,6 @@ def _scan(inventory: Inventory, stored: BackupFile, contents: Contents, stop: St
                     inventory.rows[unknown.pop(dump_id)] = rows
                 if not unknown:
                     return
-    except ScriptTruncated as error:
-        inventory.truncation = inventory.truncation or str(error)
     except (PgToolsError, StoreError) as error:  # if the file is corrupt, the restore itself reports that
         log.info("stopped reading %s for the pre-flight check: %s", stored.key, error)
     finally:

@@ -42,3 +42,19 @@ def test_the_check_stops_a_script_that_ends_inside_a_statement_or_its_data(cli, 
     result = cli.check(cli.file(SCRIPT + end), cli.target(None))
 
     assert "The file is truncated" in findings_text(result, "stop")
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        b"SET standard_conforming_strings = false;",
+        b"SELECT set_config('standard_conforming_strings', 'off', false);",
+    ],
+)
+def test_the_check_passes_a_handwritten_script_whose_strings_it_misreads(cli, setting):
+    target = cli.target(None)
+    path = cli.file(setting + b"\nCREATE TABLE t (name text);\nINSERT INTO t VALUES ('O\\'Brien');\n")
+
+    assert not cli.check(path, target)["stops"]
+    cli.succeeds(path, target)
+    assert target.rows() == {"public.t": ["(O'Brien)"]}

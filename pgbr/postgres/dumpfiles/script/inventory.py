@@ -13,6 +13,7 @@ from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.postgres.dumpfiles.archive.entry import PYTHON_CODECS
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import Inventory
+from pgbr.postgres.dumpfiles.script.errors import ScriptTruncated
 from pgbr.postgres.dumpfiles.script.items import Connect, CopyData, CopyEnd, Statement, Truncated
 from pgbr.postgres.dumpfiles.script.lexer import statement_words
 from pgbr.postgres.dumpfiles.script.scanner import Scanner
@@ -77,6 +78,15 @@ class _ScriptReader:
         self._copy_target: RelationKey | None = None
 
     def run(self) -> None:
+        try:
+            self._read()
+        except ScriptTruncated as error:
+            # Other scripts may choose their encoding or string syntax in ways that only a server can follow.
+            if self._scanner.in_dump and not self._inventory.truncation:
+                self._inventory.truncation = str(error)
+            raise
+
+    def _read(self) -> None:
         inventory = self._inventory
         for item in self._scanner:
             cancellation.check_cancelled()
