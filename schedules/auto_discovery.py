@@ -26,6 +26,7 @@ from jobs.metadata.connections import is_outage
 from jobs.metadata.lease import Lease, take_until_round_ends
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database
+from jobs.models.scope_queries import has_data
 from jobs.services import ServiceError
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -178,10 +179,11 @@ def copied_plan(template: Schedule, row: Database) -> Plan:
 def unscheduled_databases(database: Database) -> list[Database]:
     """Return the owner's databases on the server of `database` that need backups and have no schedule.
 
-    A database that was added several times is returned once. Disabled schedules do not count.
+    A database that was added several times is returned once. Schedules that are disabled or back up no rows
+    do not count.
     """
     enabled = Schedule.objects.filter(user_id=database.user_id, enabled=True)
-    scheduled = set(enabled.values_list("database_id", flat=True))
+    scheduled = set(enabled.filter(has_data()).values_list("database_id", flat=True))
     refreshed = set(enabled.values_list("refresh_target_id", flat=True))
     found = []
     for rows in discovery.registrations(database.user, conninfo_for(database)).values():

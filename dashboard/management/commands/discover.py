@@ -99,12 +99,16 @@ def _copy_schedule(database: Database, name: str, user: User) -> str:
 
 
 def warn_of_unscheduled(
-    caller: UserCommand, database: Database, options: Mapping[str, Any], template: str = "SCHEDULE"
+    caller: UserCommand, database: Database, options: Mapping[str, Any], template: str = ""
 ) -> None:
     """Name the added databases on the server of `database` that no schedule backs up."""
     if names := format_names(row.name for row in unscheduled_databases(database)):
+        if not template or not services.find(database.user, template).scope.is_full:
+            template = "SCHEDULE"
         arguments = shlex.join([database.name, "--schedule", template]) + account_options(options)
-        advice = f"To copy a schedule for each, run `{command('database discover')} {arguments}`."
+        advice = (
+            f"To copy a schedule of full backups for each, run `{command('database discover')} {arguments}`."
+        )
         caller.print_notice(text.printable(f"No schedule backs up {names}. {advice}"))
 
 

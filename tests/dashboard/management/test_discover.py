@@ -158,12 +158,22 @@ def test_a_database_that_is_only_a_target_gets_no_schedule(call: Call, nightly: 
     assert Schedule.objects.count() == 1
 
 
-def test_a_disabled_schedule_does_not_count(call, nightly):
+@pytest.mark.parametrize("change", [{"enabled": False}, {"flags": {"schema_only": True}}])
+def test_a_schedule_that_backs_up_no_rows_does_not_count(call, nightly, change):
     call("discover", "main", "--add", f"{MARK}crm", "--schedule", "nightly")
-    Schedule.objects.exclude(name="nightly").update(enabled=False)
+    Schedule.objects.exclude(name="nightly").update(cron_expression="0 1 * * *", **change)
 
     assert call("discover", "main", "--schedule", "nightly").code == 0
-    assert crons(f"main-{MARK}crm") == ["30 2 * * *"]
+    assert "30 2 * * *" in crons(f"main-{MARK}crm")
+
+
+def test_the_advice_does_not_name_a_schedule_that_cannot_be_copied(call, nightly):
+    Schedule.objects.update(flags={"schemas": ["public"]})
+    call("discover", "main", "--add", f"{MARK}crm")
+
+    said = call("edit_database", "main", "--discovery-schedule", "nightly")
+
+    assert "discover main --schedule SCHEDULE" in said.err
 
 
 @pytest.mark.parametrize("is_first_a_target", [False, True])
