@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from django.contrib.auth.models import User
 from django.db import transaction
+from django.db.models import Count, Q
 
 from jobs.access.audit import record_action
 from jobs.access.secrets import encrypt
@@ -73,8 +74,10 @@ def is_missing() -> bool:
     it was registered like any other.
     """
     enabled = Schedule.objects.filter(enabled=True)
-    full = enabled.filter(is_full())
-    if not enabled.exists() or full.filter(database_id=metadata_database.REGISTRATION_ID).exists():
+    is_built_in = is_full() & Q(database_id=metadata_database.REGISTRATION_ID)
+    counts = enabled.aggregate(total=Count("pk"), built_in=Count("pk", filter=is_built_in))
+    if not counts["total"] or counts["built_in"]:
         return False
     system, oid = own_identity() or ("", 0)
+    full = enabled.filter(is_full())
     return not full.filter(database__facts__system_identifier=system, database__facts__oid=oid).exists()
