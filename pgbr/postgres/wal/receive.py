@@ -94,11 +94,12 @@ def _read_history(conn: Session, timeline: int, host: str) -> str:
         return command_row(conn, f"TIMELINE_HISTORY {timeline}")[1]
     except psycopg.errors.UndefinedFile:
         path = f"pg_wal/{history_name(timeline)}"
-        # PostgreSQL reads a file with only a comment as it reads a missing one. A made-up switch point can
+        # A primary reads a file with only a comment as it reads a missing one. A made-up switch point can
         # mislead its WAL summarizer, and a checkpoint then removes WAL that the server needs to start.
         raise QueryFailed(
             f"{host} lacks its timeline history file {path}, without which its WAL cannot be streamed. "
-            "Copy it there from a standby, a WAL archive or pgbr's storage. If no copy exists, run "
+            "Copy it there from a standby, a WAL archive or pgbr's storage. If no copy exists, a standby "
+            "that is still on an earlier timeline cannot follow, so stop it and rebuild it later. Then run "
             f"`echo '# unknown' > {path}` in the data directory, as its owner. A recovery then needs a "
             "base backup from this timeline."
         ) from None

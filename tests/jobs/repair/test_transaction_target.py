@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from jobs.errors import ServiceError
-from jobs.models import PitrServer, WalFile
+from jobs.models import PitrServer, WalFile, WalTimeline
 from jobs.repair.sources.from_transaction.target import require_streamed_target
 from tests.jobs.pitr import histories
 from tests.jobs.pitr.recovering import shared_source
@@ -102,3 +102,7 @@ def test_after_a_failover_only_the_transactions_of_the_new_primary_are_accepted(
         require(shop, lost)
     assert shop.find(spanning).pairs("orders") == Counter([(b"2", b"20")])
     assert shop.find(shared).pairs("orders") == Counter([(b"1", None)])
+
+    WalTimeline.objects.update(history="# unknown\n")  # as after the server lost its history file
+    with pytest.raises(ServiceError, match="timeline history does not include its timeline 1"):
+        require(shop, shared)

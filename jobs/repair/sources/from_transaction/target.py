@@ -116,9 +116,11 @@ def _problem(
             f"the target is on timeline {facts.timeline}, but the latest WAL of {server.name!r} is from "
             f"timeline {streamed.timeline}"
         )
-    switch_lsn = streamed.switches.get(transaction.timeline, 0)
-    if transaction.timeline != streamed.timeline and transaction.commit_lsn >= switch_lsn:
-        return f"it is in a part of timeline {transaction.timeline} that a failover abandoned"
+    if transaction.timeline != streamed.timeline:
+        if transaction.timeline not in streamed.switches:
+            return f"the target's timeline history does not include its timeline {transaction.timeline}"
+        if transaction.commit_lsn >= streamed.switches[transaction.timeline]:
+            return f"it is in a part of timeline {transaction.timeline} that a failover abandoned"
     # A base backup has no slots, and those in a snapshot stay where they were.
     lacks_slot = streamed.slot_lsn is not None and (
         state is None or 0 < (state.restart_lsn or 0) < min(streamed.slot_lsn, transaction.commit_lsn)
