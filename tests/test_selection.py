@@ -284,6 +284,25 @@ def test_recording_separates_shared_fixtures_and_keeps_what_it_did_not_measure(p
     assert "tests/web/test_pages.py" not in table
 
 
+def test_recording_charges_a_shared_fixture_once_for_all_cases(project):
+    source = """
+        import pytest, time
+        @pytest.fixture(scope="module")
+        def server(): time.sleep(0.5)
+        @pytest.fixture(scope="class", autouse=True)
+        def like_pytest_django(): ...
+        def test_one(server): ...
+        @pytest.mark.parametrize("n", range(5))
+        def test_five(server, n): ...
+        """
+    project.append("tests/test_new.py", source)
+
+    project.run("--tier ci --record-costs")
+
+    recorded = costs.read(project.root)["tests/test_new.py"]
+    assert recorded["test_five"].fixtures == recorded["test_one"].fixtures >= 0.5
+
+
 def test_recording_on_a_faster_machine_keeps_the_tables_scale(project):
     cases = [Case(f"{DUMPS}::test_compression[{number}]", Cost(6), "ci") for number in range(20)]
     cases.append(Case(f"{DUMPS}::test_encryption", Cost(1), "ci"))

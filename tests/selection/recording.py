@@ -38,7 +38,8 @@ class Recorder:
     def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[Any]) -> Generator[None, object, object]:
         if fixturedef.scope not in ("module", "package"):
             self._fixtures.pop(fixturedef.argname, None)  # Another file may have had one with this name.
-        if fixturedef.scope == "function" or self._in_shared_fixture:
+        # Outside a class, a class's fixtures are set up for each test. pytest-django gives every test one.
+        if fixturedef.scope in ("function", "class") or self._in_shared_fixture:
             return (yield)
         self._in_shared_fixture = True
         started = time.monotonic()
