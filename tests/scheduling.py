@@ -12,7 +12,10 @@ from tests.selection.costs import Case
 
 SHARED_FIXTURES = ["tests/scale"]  # Folders whose fixtures are too expensive to build in several processes.
 # Files that would take one process longer than a whole part of `make test-all`.
-SPLIT_BY_FUNCTION = ["tests/jobs/repair/accidents/test_accidents.py"]
+SPLIT_BY_FUNCTION = [
+    "tests/jobs/pitr/test_incremental_ledger.py",
+    "tests/jobs/repair/accidents/test_accidents.py",
+]
 
 
 def group(node_id: str) -> str:
