@@ -195,8 +195,9 @@ def test_printed_steps_enable_checksums_and_let_pg_upgrade_accept_the_tablespace
         program(old / "pg_ctl", "-D", data, "stop")
     program(new / "initdb", "--data-checksums", "--no-sync", "-U", "postgres", "-D", work / "17")
     upgrade = new / "pg_upgrade", "--check", "-U", "postgres", "-b", old, "-d", data, "-D", work / "17"
-    with pytest.raises(AssertionError, match="tablespace"):
-        program(*upgrade)
+    if servers.get(17).major < 19:  # TEST_MAJOR may have replaced it, and 19 accepts in-place tablespaces.
+        with pytest.raises(AssertionError, match="tablespace"):
+            program(*upgrade)
     inside = Path(result["tablespaces"][0]["path"])
     inside.symlink_to(inside.rename(home / "own disk"))
     assert "Clusters are compatible" in program(*upgrade)
