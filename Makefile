@@ -235,10 +235,13 @@ test-major: setup-dev
 	  $(PY) -m pytest $(MAJOR_TESTS) -n $(TEST_PROCESSES) --dist loadfile $(PYTEST_ARGS)
 
 # The drawn tests cover every major version. With MAJOR=15, the others run on that one too.
+# Each version gets 100 drawn reverts, because their test also checks the share of each version's exact results.
 NEWEST_TESTS := tests/jobs/repair tests/jobs/row_history $(filter tests/jobs/pitr/%,$(MAJOR_TESTS))
 test-newest: setup-dev
-	TEST_NEWEST=1 TEST_MAJOR=$(MAJOR) RECOVERY_DRAWS=25 REPAIR_DRAWS=100 AUDITED_BATCHES=5 \
+	TEST_NEWEST=1 TEST_MAJOR=$(MAJOR) RECOVERY_DRAWS=25 AUDITED_BATCHES=5 \
 	  $(PY) -m pytest $(NEWEST_TESTS) --ignore tests/jobs/repair/accidents -n $(TEST_PROCESSES) --dist loadfile $(PYTEST_ARGS)
+	TEST_NEWEST=1 TEST_MAJOR=$(MAJOR) REPAIR_DRAWS=$(if $(MAJOR),100,500) \
+	  $(PY) -m pytest tests/jobs/repair/test_drawn_reverts.py -n 5 --dist load $(PYTEST_ARGS)
 
 # Writes docs/benchmarks.md. make bench ONLY="queue speed" updates only those sections.
 bench: setup-dev

@@ -45,6 +45,9 @@ def test_recovery_of_a_server_with_random_settings_returns_identical_binary_valu
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
     folders = [one for one in os.get_exec_path() if not Path(one, "pg_ctl").exists()]
     monkeypatch.setenv("PATH", os.pathsep.join(folders))
+    if drawn.lacks_feature and servers.TEST_NEWEST:  # Then every worker has Debian's build too.
+        debian = str(servers.toolset(drawn.major).bin)
+        settings.PGBR_PG_BIN = [one for one in settings.PGBR_PG_BIN if one != debian]
     with draws.started(drawn) as source:
         shop, url = DrawnSource(source, superuser, tmp_path), source.url(sources.SHOP)
         shop.server.segment_bytes = drawn.segment_megabytes * 2**20

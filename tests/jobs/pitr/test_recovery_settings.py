@@ -173,7 +173,10 @@ def test_database_and_role_settings_do_not_affect_the_dump_of_a_recovered_server
     assert shop.run("SELECT notes::text FROM notes") == before
 
 
-@pytest.mark.skipif(bool(servers.TEST_MAJOR), reason="Debian's builds are unpacked without their headers.")
+@pytest.mark.skipif(
+    bool(servers.TEST_MAJOR) or servers.TEST_NEWEST,
+    reason="Debian's builds are unpacked without their headers.",
+)
 def test_custom_wal_resource_manager_replays_once_preloaded_and_starts_no_bgworker(shop, call):
     source, folder = shop.source, shop.source.cluster.data.parent / "tally"
     folder.mkdir()
