@@ -3,6 +3,7 @@ from __future__ import annotations
 import shlex
 import uuid
 from collections.abc import Iterator
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
@@ -182,6 +183,7 @@ def test_a_database_that_was_added_twice_gets_one_schedule(call, nightly, is_fir
     Database.objects.exclude(name="main").update(target_only=is_first_a_target)
     second = Database.objects.get(name=f"main-{MARK}crm")
     second.pk, second.name, second.target_only = uuid4(), "again", False
+    second.created_at += timedelta(seconds=1)
     second.save(force_insert=True)
 
     for _ in range(2):

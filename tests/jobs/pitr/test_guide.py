@@ -244,7 +244,8 @@ def test_only_a_superuser_sees_drops_and_others_are_told_to_ask_one(shop, server
     client = browser(shop.user)
     summary = reverse("admin:jobs_database_overview", args=[shop.pk])
     for path in (reverse("admin:index"), summary, guide(shop), guide(shop, "table"), guide(shop, "database")):
-        assert not re.search(f"{MARK}|/admin/pitr/", client.get(path).text), path
+        without_tokens = re.sub(r'"[A-Za-z0-9]{64}"', "", client.get(path).text)  # Random CSRF tokens
+        assert not re.search(f"{MARK}|/admin/pitr/", without_tokens), path
         page = root.get(path).text
         assert (MARK in page, injected_markup(page)) == (True, []), path
     assert "A superuser of pgbr can probably lose less" in client.get(guide(shop, "table")).text
