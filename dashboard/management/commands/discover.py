@@ -39,7 +39,7 @@ class Command(UserCommand):
         parser.add_argument(
             "--schedule",
             metavar="NAME",
-            help="copy this schedule for each added database on the server without an enabled one",
+            help="copy this schedule for each added database whose rows no enabled schedule backs up",
         )
         super().add_arguments(parser)
 
