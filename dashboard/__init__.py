@@ -3,5 +3,3 @@
 The services' messages name flags in backticks, which each interface renders in its own terms
 (`pgbr.util.references`). Unquoted user text that spells such a flag is rendered too.
 """
-
-import pgbr  # noqa: F401  # Enables the old import paths in pgbr.compat.

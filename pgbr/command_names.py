@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 
-from pgbr.command_table import ALIASES, ENTRIES, SUBJECTS, Entry
+from pgbr.command_table import ENTRIES, SUBJECTS, Entry
 
 BY_NAME = {entry.name: entry for entry in ENTRIES}
 BY_MODULE = {entry.module: entry for entry in reversed(ENTRIES)}
-BY_MODULE |= {former: BY_MODULE[module] for former, module in ALIASES.items()}
 # Words that other tools use. They get a suggestion, but do not run.
 SYNONYMS = {
     "create": "add", "new": "add", "ls": "list", "show": "list", "rm": "delete", "remove": "delete",

@@ -289,9 +289,3 @@ SUBJECTS = {
 }
 GROUPS = {"Everyday commands": EVERYDAY, **dict(SUBJECTS.values()), "Installation": INSTALLATION + TOOLS}
 ENTRIES = [entry for group in GROUPS.values() for entry in group]
-# Former names that still work, with today's module. Each has a module that imports that one's command.
-ALIASES = {
-    "seal_storage": "encrypt_storage",
-    "adopt_storage": "import_storage",
-    "give_up_deletions": "abandon_deletions",
-}

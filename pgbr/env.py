@@ -2,30 +2,26 @@
 
 Configuration is read only here and in the settings module. Every value is parsed at startup. An invalid one
 raises `ImproperlyConfigured` with the variable's name, its value and the expected format, and never falls
-back silently to a default. The one exception is described at `_or_ignore_line`.
+back silently to a default.
 """
 
 from __future__ import annotations
 
-import functools
 import ipaddress
 import os
-import re
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
 from pgbr import env_file, paths, s3_options, text_files
-from pgbr.state import STATE_DIRS, default_home
+from pgbr.state import default_home
 
 Value = TypeVar("Value", int, float)
-Result = TypeVar("Result")
-Arguments = ParamSpec("Arguments")
 MAX_SECRET_BYTES = 2**20
 DATABASE_URL_FORMAT = (
     "postgresql://user:password@host:port/database (percent-encode @ : / ? # % in values, such as @ as %40)"
@@ -41,42 +37,6 @@ LOG_LEVEL_ALIASES = {
     "err": "error", "crit": "critical", "fatal": "critical",
     "10": "debug", "20": "info", "30": "warning", "40": "error", "50": "critical",
 }  # fmt: skip
-# Maps each variable from a .env line that earlier versions skipped to (its location, the value they used).
-NEWLY_READ: dict[str, tuple[str, str]] = {}
-USE_ANYWAY = "To apply it, write it as NAME=value without spaces, in UTF-8 without a byte order mark"
-
-
-def _ignore_lines(names: Sequence[str], reason: str) -> bool:
-    """Undo the newly read .env lines that set `names`, with a warning. Return whether there were any."""
-    found = [name for name in names if name in NEWLY_READ]
-    for name in found:
-        location, os.environ[name] = NEWLY_READ.pop(name)
-        env_file.WARNINGS.append(f"{location} is ignored, because {reason}.")
-    return bool(found)
-
-
-def _or_ignore_line(*names: str) -> Callable[[Callable[Arguments, Result]], Callable[Arguments, Result]]:
-    """Make a parser warn instead of fail if the invalid value is on a line that earlier versions skipped.
-
-    A file that started pgbr before an upgrade must start it afterwards. `names` are the variables that the
-    parser reads, by default its first argument.
-    """
-
-    def decorate(parse: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
-        @functools.wraps(parse)
-        def parse_or_ignore(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-            try:
-                return parse(*args, **kwargs)
-            except ImproperlyConfigured:
-                read = names or (str(args[0]),)
-                reason = f"it is not a usable setting of {' or '.join(read)}"
-                if not _ignore_lines([*read, *(f"{name}_FILE" for name in read)], reason):
-                    raise
-            return parse(*args, **kwargs)
-
-        return parse_or_ignore
-
-    return decorate
 
 
 def text(name: str, default: str = "") -> str:
@@ -87,7 +47,6 @@ def text(name: str, default: str = "") -> str:
     return os.environ.get(name, "").strip() or default
 
 
-@_or_ignore_line()
 def secret(name: str) -> str:
     """Return a secret from the environment variable NAME, or from the file that NAME_FILE points to.
 
@@ -112,7 +71,6 @@ def comma_list(name: str) -> list[str]:
     return [word for word in (part.strip() for part in text(name).split(",")) if word]
 
 
-@_or_ignore_line()
 def networks(name: str) -> list[str]:
     """Parse an environment variable as a comma-separated list of IP addresses or networks.
 
@@ -128,7 +86,6 @@ def networks(name: str) -> list[str]:
     return comma_list(name)
 
 
-@_or_ignore_line()
 def url(name: str, default: str = "") -> str:
     """Return an environment variable as a validated http or https URL without a trailing slash."""
     given = text(name, default)
@@ -142,17 +99,14 @@ def url(name: str, default: str = "") -> str:
     return given.rstrip("/")
 
 
-@_or_ignore_line()
 def integer(name: str, default: int, *, minimum: int, maximum: int = 2**53) -> int:
     return _parse_number(name, default, int, minimum, maximum, "a whole number")
 
 
-@_or_ignore_line()
 def seconds(name: str, default: float, *, minimum: float = 0.0, maximum: float = 10.0**7) -> float:
     return _parse_number(name, default, float, minimum, maximum, "a number of seconds")
 
 
-@_or_ignore_line()
 def boolean(name: str, default: bool = False) -> bool:
     given = text(name).lower()
     if not given:
@@ -164,7 +118,6 @@ def boolean(name: str, default: bool = False) -> bool:
     raise ImproperlyConfigured(f"{name}={given!r} must be true or false.")
 
 
-@_or_ignore_line()
 def choice(name: str, default: str, choices: Sequence[str], aliases: Mapping[str, str] | None = None) -> str:
     """Return one of `choices`, given in any case. `aliases` maps other accepted spellings to choices."""
     given = text(name, default).lower()
@@ -199,14 +152,7 @@ def _parse_number(
 
 def home() -> Path:
     """Return the state directory (PGBR_HOME) as an absolute path. It may not exist yet."""
-    if "PGBR_HOME" in NEWLY_READ:
-        before, after = (_resolve_home(given) for given in (NEWLY_READ["PGBR_HOME"][1], text("PGBR_HOME")))
-        if _has_state(before) and not _has_state(after):
-            _ignore_lines(["PGBR_HOME"], f"this instance's data is in {before}. {USE_ANYWAY}")
-    return _resolve_home(text("PGBR_HOME"))
-
-
-def _resolve_home(given: str) -> Path:
+    given = text("PGBR_HOME")
     if given:
         return Path(given).expanduser().absolute()
     if paths.INSTALLED:
@@ -214,52 +160,13 @@ def _resolve_home(given: str) -> Path:
     return default_home(paths.ROOT)
 
 
-def _has_state(directory: Path) -> bool:
-    return any(os.path.exists(directory / name) for name in STATE_DIRS)
-
-
-def origins(name: str) -> list[str]:
-    """Parse an environment variable as a comma-separated list of origins. A system check validates them."""
-    if not all("://" in origin for origin in comma_list(name)):
-        _ignore_lines([name], "each origin must begin with https:// or http://")
-    return comma_list(name)
-
-
-def heartbeat_timings() -> tuple[float, float]:
-    """Return HEARTBEAT_SECONDS and STALE_SECONDS. A system check validates their ratio."""
-    heartbeat, stale = (
-        seconds("HEARTBEAT_SECONDS", 15, minimum=0.1),
-        seconds("STALE_SECONDS", 90, minimum=0.5),
-    )
-    reason = "STALE_SECONDS must be at least twice HEARTBEAT_SECONDS"
-    if stale < 2 * heartbeat and _ignore_lines(["HEARTBEAT_SECONDS", "STALE_SECONDS"], reason):
-        return heartbeat_timings()
-    return heartbeat, stale
-
-
 def encryption_keys() -> list[str]:
     """Return the keys in ENCRYPTION_KEY. A system check validates them."""
-    given = secret("ENCRYPTION_KEY")
-    # If a newly read line overrides another, the keys on that one have encrypted the stored secrets.
-    _, earlier = NEWLY_READ.get("ENCRYPTION_KEY", ("", ""))
-    keys = [key.strip() for key in f"{given},{earlier}".split(",") if key.strip()]
-    is_valid = all(re.fullmatch(r"[\w+/-]{43}=", key) for key in keys)
-    names = ["ENCRYPTION_KEY", "ENCRYPTION_KEY_FILE"]
-    if not is_valid and _ignore_lines(names, "it is not a usable setting of ENCRYPTION_KEY"):
-        return encryption_keys()
-    return keys
+    return [key.strip() for key in secret("ENCRYPTION_KEY").split(",") if key.strip()]
 
 
-@_or_ignore_line("DATABASE_URL")
 def database_url() -> str | None:
     """Return DATABASE_URL, or None if the embedded PostgreSQL should be used."""
-    names = ["DATABASE_URL", "DATABASE_URL_FILE"]
-    if not (secret("SECRET_KEY") and encryption_keys()):
-        _ignore_lines(names, "DATABASE_URL needs SECRET_KEY and ENCRYPTION_KEY")
-    if os.path.exists(home() / "embedded"):
-        _ignore_lines(names, f"this instance's data is in the embedded database. {USE_ANYWAY}")
-    if NEWLY_READ.keys() & names:
-        database(secret("DATABASE_URL"))
     return secret("DATABASE_URL") or None
 
 
@@ -275,7 +182,6 @@ def database(url: str) -> dict[str, Any]:
     return found | {key: unquote(found[key]) for key in ("HOST", "NAME")}
 
 
-@_or_ignore_line("DATABASE_DIRECT_URL")
 def direct_database_url() -> str:
     """Return DATABASE_DIRECT_URL, or "" if DATABASE_URL is used for all connections."""
     given = secret("DATABASE_DIRECT_URL")
@@ -284,7 +190,6 @@ def direct_database_url() -> str:
     return given
 
 
-@_or_ignore_line("EMAIL_URL")
 def email() -> dict[str, Any]:
     """Convert EMAIL_URL to Django email settings.
 
@@ -309,7 +214,6 @@ def email() -> dict[str, Any]:
     }
 
 
-@_or_ignore_line("WEBHOOK_PROXY")
 def webhook_proxy() -> str:
     """Return WEBHOOK_PROXY, or "" if it is not set. Errors omit the URL, which may contain a password."""
     given = secret("WEBHOOK_PROXY")
@@ -326,7 +230,6 @@ def webhook_proxy() -> str:
     return given
 
 
-@_or_ignore_line()
 def _s3_option(name: str, parse: Callable[[str], str]) -> str:
     try:
         return parse(text(name))
@@ -355,7 +258,7 @@ def storage() -> dict[str, Any] | None:
         return config | dict.fromkeys(unused, "")
     for name in ("endpoint", "access_key_id", "secret_access_key", "instance_credentials"):
         variable = f"STORAGE_{name.upper()}"
-        if config[name] and not _ignore_lines([variable, f"{variable}_FILE"], "STORAGE_BUCKET is not set"):
+        if config[name]:
             raise ImproperlyConfigured(
                 f"{variable} is set without STORAGE_BUCKET, so backups would be stored on "
                 "this host. Set STORAGE_BUCKET, or unset the other STORAGE_ variables."
@@ -392,17 +295,11 @@ def _load(path: Path, *, required: bool = False) -> None:
             raise ImproperlyConfigured(f"The settings file {path} cannot be read: {error}") from error
         return
     problems = dict.fromkeys(unreadable, env_file.UNREADABLE)
-    earlier = {setting.name: setting.value for setting in settings if not setting.newly_read}
-    # A newly read line without a value must not unset what is in use.
-    latest = {
-        setting.name: setting for setting in settings if setting.value.strip() or not setting.newly_read
-    }
+    latest = {setting.name: setting for setting in settings}
     for name, setting in latest.items():
         # The values are also equal if a parent process loaded the same file.
         if os.environ.setdefault(name, setting.value) != setting.value:
             continue
-        if setting.newly_read:
-            NEWLY_READ[name] = (f"Line {setting.line} of {path}", earlier.get(name, ""))
         if setting.warning:
             problems[setting.line] = setting.warning
     found = (f"Line {line} of {path} {problem}" for line, problem in sorted(problems.items()))

@@ -15,8 +15,6 @@ WARNINGS: list[str] = []
 
 BLANKS = " \t\u00a0\u202f\u200b\u2060\ufeff"
 ASSIGNMENT = re.compile(rf"(?:export\s+|set\s+|\$env:)?([A-Za-z_0-9]+)[{BLANKS}]*=([^\0]*)")
-# Earlier versions read only lines that start like this, and skipped the others.
-STRICT_START = re.compile(r"(?:export )?[A-Za-z_0-9]+=")
 SECRET_NAME = re.compile(r"(?!.*_FILE$).*(?:SECRET|PASSWORD|TOKEN|KEY|(?:DATABASE|DIRECT|EMAIL)_URL)")
 QUOTED = r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\u201c[^\u201d]*\u201d|\u2018[^\u2019]*\u2019)"""
 QUOTE_PAIRS = ('""', "''", "\u201c\u201d", "\u2018\u2019")
@@ -36,12 +34,11 @@ OPEN_QUOTE = "has a quote that does not enclose the whole value, so it is read a
 
 @dataclass(frozen=True)
 class Setting:
-    """One assignment. `newly_read` means that earlier versions skipped the line."""
+    """One assignment, with any warning about how it was read."""
 
     line: int
     name: str
     value: str = field(repr=False)
-    newly_read: bool
     warning: str = ""
 
 
@@ -70,8 +67,7 @@ def parse(content: bytes) -> tuple[list[Setting], list[int]]:
         if re.search(r"[\ud800-\udfff]", value):
             raise EncodingError(f"is not valid UTF-8 in line {number}. Save it as UTF-8.")
         if match:
-            newly_read = encoding != "utf-8" or not STRICT_START.match(raw)
-            settings.append(Setting(number, match[1], value, newly_read, warning))
+            settings.append(Setting(number, match[1], value, warning))
         else:
             unreadable.append(number)
     return settings, unreadable

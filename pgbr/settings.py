@@ -61,9 +61,7 @@ SECRET_KEY = env.secret("SECRET_KEY")
 ENCRYPTION_KEYS = env.encryption_keys()
 if EMBEDDED_DATABASE:
     SECRET_KEY = SECRET_KEY or keys.get_or_create_key(PGBR_HOME, "secret")
-    # Where earlier versions skipped the line in .env, the generated key has encrypted the stored secrets.
-    if not ENCRYPTION_KEYS or env.NEWLY_READ.keys() & {"ENCRYPTION_KEY", "ENCRYPTION_KEY_FILE"}:
-        ENCRYPTION_KEYS.append(keys.get_or_create_key(PGBR_HOME, "encryption"))
+    ENCRYPTION_KEYS = ENCRYPTION_KEYS or [keys.get_or_create_key(PGBR_HOME, "encryption")]
 
 
 # Web server -----------------------------------------------------------------------------------------
@@ -72,7 +70,7 @@ BASE_URL = env.url("BASE_URL", "http://127.0.0.1:8000")
 BASE_PATH = unquote(urlsplit(BASE_URL).path)  # such as "/pgbr", or ""
 FORCE_SCRIPT_NAME = BASE_PATH or None
 ALLOWED_HOSTS = env.comma_list("ALLOWED_HOSTS") or ["127.0.0.1", "localhost", "[::1]"]
-CSRF_TRUSTED_ORIGINS = env.origins("CSRF_TRUSTED_ORIGINS")
+CSRF_TRUSTED_ORIGINS = env.comma_list("CSRF_TRUSTED_ORIGINS")
 TRUSTED_PROXIES = env.networks("TRUSTED_PROXIES")
 REQUIRE_2FA = env.boolean("REQUIRE_2FA")
 METRICS_TOKEN = env.secret("METRICS_TOKEN")
@@ -228,7 +226,8 @@ WEBHOOK_PROXY = env.webhook_proxy()
 
 WORKER_CONCURRENCY = env.integer("WORKER_CONCURRENCY", 5, minimum=1, maximum=200)
 SHUTDOWN_GRACE_SECONDS = env.seconds("SHUTDOWN_GRACE_SECONDS", 30)
-HEARTBEAT_SECONDS, STALE_SECONDS = env.heartbeat_timings()
+HEARTBEAT_SECONDS = env.seconds("HEARTBEAT_SECONDS", 15, minimum=0.1)
+STALE_SECONDS = env.seconds("STALE_SECONDS", 90, minimum=0.5)
 POLL_SECONDS = env.seconds("POLL_SECONDS", 5, minimum=0.1)
 TICK_SECONDS = env.seconds("TICK_SECONDS", 30, minimum=0.1)
 STALL_LIMIT = env.integer("STALL_LIMIT", 2, minimum=1, maximum=100)

@@ -8,7 +8,7 @@ from django.conf import settings
 from django.core.checks import CheckMessage, Error, Warning, register
 from django.core.exceptions import ImproperlyConfigured
 
-from pgbr import env, env_file, web_sizing
+from pgbr import env_file, web_sizing
 from pgbr.crypto.fernet import InvalidMasterKey, Keyring
 
 # Workers and commands run only the checks with this tag. Django's own would load the whole admin.
@@ -72,9 +72,7 @@ def check_storage(**_: Any) -> list[CheckMessage]:
             "Set both (or their _FILE variants), or unset STORAGE_BUCKET. To use this host's IAM role, set "
             "STORAGE_INSTANCE_CREDENTIALS=true."
         )
-        # Earlier versions skipped such a line and started, so this one has to start too.
-        level = Warning if "STORAGE_BUCKET" in env.NEWLY_READ else Error
-        return [level(message, hint=hint, id="pgbr.E005")]
+        return [Error(message, hint=hint, id="pgbr.E005")]
     return []
 
 

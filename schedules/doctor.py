@@ -8,7 +8,6 @@ from datetime import datetime
 from django.utils import timezone
 
 from jobs.health.doctor.finding import failed, finding_of, merge_findings, warning
-from jobs.health.problems import Scope
 from jobs.models import Storage
 from jobs.models.scope_queries import has_data
 from jobs.restore.preflight.finding import Finding
@@ -35,11 +34,6 @@ def check_schedules() -> Iterator[Finding]:
             )
             found.append(warning(subject, message, "Add a schedule that makes full backups."))
         yield merge_findings(subject, found, _ok_message(schedule))
-
-
-def check_self_backup() -> Iterator[Finding]:
-    """Warn if the metadata database has no backup. Settings of earlier releases list this check."""
-    return map(finding_of, problems.self_backup_problems(Scope()))
 
 
 def _ok_message(schedule: Schedule) -> str:

@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from jobs.catalog.storages import destination_error, is_disabled, lacks_default
 from jobs.health import problem_kinds as kinds
-from jobs.health.problems import Problem, Scope, admin_path, alerts_of, last_test_error
+from jobs.health.problems import Problem, Scope, admin_path, last_test_error
 from jobs.models import Database, Storage
 from pgbr.invocation import command
 from pgbr.util.text import format_utc
@@ -89,9 +89,6 @@ def unhealthy_schedules(scope: Scope) -> list[tuple[Schedule, ScheduleHealth]]:
 def schedule_problems(scope: Scope) -> Iterator[Problem]:
     for schedule, health in scope.load(unhealthy_schedules):
         yield from problems_of(schedule, health)
-
-
-detect_problems = partial(alerts_of, "schedules.problems.schedule_problems")  # A released name.
 
 
 def problems_of(schedule: Schedule, health: ScheduleHealth) -> Iterator[Problem]:

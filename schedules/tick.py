@@ -369,8 +369,3 @@ def repair_next_runs() -> int:
             )
             repaired += 1
     return repaired
-
-
-def purge_old_skips() -> int:
-    """Do nothing, because skipped runs are permanent history. Settings of earlier releases name this task."""
-    return 0

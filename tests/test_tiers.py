@@ -41,7 +41,7 @@ CONTRACT_TESTS = (
     "tests/schedules/test_reruns.py",
     "tests/dashboard/events/",
 )
-COMPATIBILITY_TESTS = ("tests/compat/", "tests/upgrading/")
+COMPATIBILITY_TESTS = ("tests/upgrading/",)
 ALWAYS = ("quick", "merge")
 MAX_PART_MINUTES = 45
 

@@ -209,13 +209,6 @@ def read_file(path: str, limit: int) -> str:
         raise Refused(f"{path} {error}") from error
 
 
-def add_flag(parser: argparse._ActionsContainer, flag: str, *, alias: str = "", **kwargs: Any) -> None:
-    """Add `flag` to a parser or argument group. `alias` is another name, which the help does not show."""
-    action = parser.add_argument(flag, **kwargs)
-    if alias:
-        parser.add_argument(alias, **kwargs | {"dest": action.dest, "help": argparse.SUPPRESS})
-
-
 def add_options(
     parser: CommandParser,
     options: Iterable[Field],
@@ -232,8 +225,7 @@ def add_options(
     for field in options:
         argument = _argument_kwargs(field, getattr(flags, field.name))
         argument["dest"] = prefix + field.name
-        alias = f"--{prefix}{field.alias}" if field.alias else ""
-        add_flag(groups[field.group], f"--{prefix}{field.option}", alias=alias, **argument)
+        groups[field.group].add_argument(f"--{prefix}{field.option}", **argument)
 
 
 def given_options(options: Iterable[Field], values: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:

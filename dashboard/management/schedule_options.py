@@ -7,7 +7,7 @@ from pathlib import Path
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import add_flag, add_options
+from dashboard.management.arguments import add_options
 from jobs.restore.refresh.script import read_script
 from pgbr.invocation import command
 from pgbr.postgres.dump.flags import DumpFlags
@@ -53,10 +53,8 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
         metavar="NAME",
         help="primary storage (default: the database's storage); repeat to copy to additional storages",
     )
-    add_flag(
-        parser,
+    parser.add_argument(
         "--encrypt-to",
-        alias="--seal-to",
         dest="seal_to",
         action="append",
         default=[],
@@ -105,10 +103,8 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
         help="fail a refresh, instead of warning, if tables or columns are newer than its SQL",
     )
     for outcome in PING_KINDS:
-        add_flag(
-            parser,
+        parser.add_argument(
             f"--health-check-{outcome}",
-            alias=f"--ping-{outcome}",
             dest=f"ping_{outcome}",
             default="",
             metavar="URL",
@@ -122,10 +118,8 @@ def _add_retention_options(parser: CommandParser) -> None:
     for rule, help_text in RETENTION_HELP.items():
         kind, shown = (_positive_size, "SIZE") if rule == "bytes" else (_positive_int, "N")
         group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=help_text)
-    add_flag(
-        group,
+    group.add_argument(
         "--keep-tested",
-        alias="--keep-proven",
         dest="keep_proven",
         action="store_true",
         help="always keep the newest backup that passed a drill",

@@ -5,20 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from jobs.health.problem_kinds import PITR_KINDS
-from jobs.health.problems import Problem, Scope, alerts_of
+from jobs.health.problems import Problem, Scope
 from jobs.models import PitrServer
 from jobs.models.notification import EventKind
-from jobs.notifications.problems import Alert
 from jobs.pitr.monitoring.problems import Kind, PitrProblem, gap_problem, problems_of, recent_gaps
 
 
 def server_path(server: PitrServer) -> str:
     return f"/admin/pitr/{server.pk}/"
-
-
-def pitr_problems() -> Iterator[Alert]:
-    """Yield the alerts of all servers. Settings of earlier releases list this in NOTIFIED_TROUBLES."""
-    return alerts_of(f"{__name__}.server_problems")
 
 
 def servers_with_problems(scope: Scope) -> dict[PitrServer, list[PitrProblem]]:

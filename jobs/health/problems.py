@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, TypeVar, cast
 from uuid import UUID
 
@@ -131,18 +131,6 @@ def find_problems(scope: Scope) -> list[Problem]:
 def current_alerts() -> Iterator[Alert]:
     """Yield an alert for each of the current problems that users are notified of."""
     yield from filter(None, (problem.as_alert() for problem in find_problems(Scope())))
-
-
-def alerts_of(detector: str) -> Iterator[Alert]:
-    """Yield the alerts of the detector with this dotted path."""
-    yield from filter(None, (problem.as_alert() for problem in import_string(detector)(Scope())))
-
-
-# Released names, which settings may list in NOTIFIED_TROUBLES.
-worker_problems = partial(alerts_of, "jobs.health.detectors.worker_problems")
-storage_problems = partial(alerts_of, "jobs.health.detectors.storage_problems")
-alarm_problems = partial(alerts_of, "jobs.health.detectors.anomaly_problems")
-detect_corrupt_copies = partial(alerts_of, "jobs.health.detectors.corrupt_copy_problems")
 
 
 def admin_path(model: str, pk: object) -> str:

@@ -21,10 +21,10 @@ from jobs.repair.checks import rules, same_transaction
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
+from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before
 from jobs.repair.engine.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.enqueue import check_target
-from jobs.repair.key_evidence import UNSEARCHED_WAL, KeyEvidence
+from jobs.repair.key_evidence import KeyEvidence
 from jobs.repair.keys import truncations
 from jobs.repair.keys.key_history import KeyHistory
 from jobs.repair.orders.order import RepairOrder, format_counts, recorded_order
@@ -51,13 +51,6 @@ from pgbr.util.text import format_names
 
 COMMITTED_BEFORE = (
     "The worker stopped right after the repair was committed. Another worker completed the job."
-)
-OLDER_PREVIEW = (
-    "An earlier release stored the rows of job {} without saying which transaction changed what, so applying "
-    "them could write wrong rows. Start a new preview."
-)
-UNCHECKED_KEYS = (
-    "An earlier release stored the rows of job {} without checking their keys, and {}. Start a new preview."
 )
 LOCK_RETRY_SECONDS = 1.0
 NOT_STORED = "The rows are too many to store, so applying them reads the source again."
@@ -217,33 +210,9 @@ class _Run:
             changes = self._read_source(lock, evidence.history)
         if self.order.policy.trust_keys:
             return evidence.for_this_job(changes)
-        if changes.lacks_key_evidence:
-            changes = self._check_older_preview(changes, lock, evidence)
-        elif evidence.complete(changes, partial(self._note, "key_check_notice")):
+        if evidence.complete(changes, partial(self._note, "key_check_notice")):
             self.is_stored = None
         return evidence.for_this_job(changes)
-
-    def _check_older_preview(self, changes: Changes, lock: TargetLock, evidence: KeyEvidence) -> Changes:
-        """Read the source again for the evidence that the preview lacks, and refuse if keys were reissued.
-
-        The preview has then taken new rows with reused keys for the old ones, and has shown no conflicts.
-        """
-        try:
-            if isinstance(self.order.source, Transactions):
-                current = self._transaction_changes("" if evidence.log.is_complete else UNSEARCHED_WAL)
-            else:
-                current = self._compare(lock, evidence.history).changes
-        except (JobFailed, ServiceError) as error:
-            reason = f"their source cannot be read again: {str(error).rstrip('.')}"
-            raise JobFailed(UNCHECKED_KEYS.format(self.order.preview_id, reason)) from error
-        known = {position.key for position in changes.sequences}
-        added = [position for position in current.sequences if position.key not in known]
-        changes = replace(changes, source=current.source, sequences=[*changes.sequences, *added])
-        if current.reissued or evidence.complete(changes, partial(self._note, "key_check_notice")):
-            raise JobFailed(
-                UNCHECKED_KEYS.format(self.order.preview_id, "a sequence may have gone back since")
-            )
-        return changes
 
     def _read_source(self, lock: TargetLock, history: KeyHistory) -> Changes:
         source = self.order.source
@@ -291,12 +260,6 @@ class _Run:
             return None
         folder = self.folder / "stored"
         changes = stored.load_changes(holder.id, folder, self.control)
-        if changes and len(transactions_of(self.row.repair or {})) > 1 and not changes.is_set:
-            if holder.id == self.order.preview_id:
-                raise JobFailed(OLDER_PREVIEW.format(holder.id))
-            changes = None
-        if changes and changes.lacks_key_evidence and self.order.preview_id is None:
-            changes = None
         if changes is None:
             shutil.rmtree(folder, ignore_errors=True)
         elif holder.recovery and (backup_id := holder.recovery["base_backup_id"]):

@@ -148,10 +148,3 @@ class JobControl:
         finally:
             with self._lock:
                 self._killers.remove(kill)
-
-    # Released names.
-    leave = begin_shutdown
-    confirm = confirm_claim
-    patiently = retry_on_outage
-    interruptibly = run_interruptibly
-    killing = kill_on_stop

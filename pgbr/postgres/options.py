@@ -121,7 +121,6 @@ class Field:
     low: int = 0
     high: int = 0
     dots: int = 0
-    alias: str = ""  # A former name of `option` that the command line still accepts.
     auto: bool = False
 
     @property

@@ -23,8 +23,6 @@ PLACEHOLDERS = frozenset({"NAME", "PATH", "PATTERN", "STORAGE"})
 _TOKEN = re.compile(
     r"""(?<![\w\\])(
         `[^`\s][^`\n]{0,500}(?<!\s)` | '(?:[^'\\\n]|\\.)*' | "(?:[^"\\\n]|\\.)*"
-        # One released message has no backticks.
-        | (?<=WAL\ \()--allow-unlimited-wal
     )(?!\w)""",
     re.VERBOSE,
 )

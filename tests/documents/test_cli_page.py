@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pgbr.command_table import ALIASES, ENTRIES
+from pgbr.command_table import ENTRIES
 from tests.documents.cli_page import PAGE, parser_of, reference, visible_actions
 from tests.documents.generated import BEGIN, END, with_generated
 
@@ -21,11 +21,6 @@ def test_cli_reference_lists_every_command_and_flag() -> None:
         actions = visible_actions(parser_of(name)) if name != "web" else []
         flags = [action.option_strings[0] for action in actions if action.option_strings]
         assert [flag for flag in flags if f"`{flag}`" not in text and f"`{flag} " not in text] == [], name
-
-
-def test_cli_reference_omits_old_aliases() -> None:
-    text = reference()
-    assert [name for name in (*ALIASES, "--accept-errors", "--register") if name in text] == []
 
 
 def test_generating_docs_keeps_the_text_outside_the_markers() -> None:

@@ -8,7 +8,6 @@ import tomllib
 
 import pytest
 
-from pgbr import compat
 from tests.workers import CHECKOUT
 
 PAGES = ["docs/internals.md", "docs/python-api.md", "CONTRIBUTING.md"]
@@ -17,14 +16,12 @@ PATH = re.compile(rf"`({ROOTS}/[\w/.-]*|[\w/.-]+\.(?:py|toml|txt|md))`")
 DOTTED = re.compile(rf"`({ROOTS}(?:\.\w+)+)`")
 
 
-def is_current(name: str) -> bool:
-    """Return whether a dotted name exists without the help of `pgbr.compat`."""
+def exists(name: str) -> bool:
     try:
-        found = pkgutil.resolve_name(name)
+        pkgutil.resolve_name(name)
     except (ImportError, AttributeError):
         return False
-    is_old_module = name in {*compat.MODULES, *compat.PACKAGES} and not vars(found).get("__file__")
-    return name not in compat.MOVED and not is_old_module
+    return True
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -35,17 +32,15 @@ def test_source_paths_in_the_developer_docs_exist(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_dotted_names_in_the_developer_docs_exist_and_are_not_old_aliases(page: str) -> None:
+def test_dotted_names_in_the_developer_docs_exist(page: str) -> None:
     names = DOTTED.findall((CHECKOUT / page).read_text())
     assert names
-    assert [name for name in names if not is_current(name)] == []
+    assert [name for name in names if not exists(name)] == []
 
 
-@pytest.mark.parametrize(
-    "name", ["jobs.missing", "jobs.services.missing", "dashboard.hub", "dashboard.hub.serve"]
-)
-def test_docs_name_check_rejects_missing_names_and_old_aliases(name: str) -> None:
-    assert not is_current(name)
+@pytest.mark.parametrize("name", ["jobs.missing", "jobs.services.missing"])
+def test_docs_name_check_rejects_missing_names(name: str) -> None:
+    assert not exists(name)
 
 
 def test_the_table_of_layers_matches_the_import_contract() -> None:

@@ -16,7 +16,7 @@ from django.template.loader import render_to_string
 from dashboard.management.base import PgbrCommand, Refused
 from jobs.health.doctor import run
 from pgbr import __version__, help_text, invocation
-from pgbr.command_table import ALIASES, ENTRIES
+from pgbr.command_table import ENTRIES
 from tests.workers import CHECKOUT
 
 APPS = ("jobs", "schedules", "dashboard")
@@ -47,7 +47,7 @@ def test_help_fits_a_screen_and_names_every_command(manage):
     assert max(map(len, output.splitlines())) <= 80
     assert {word for entry in ENTRIES for word in entry.name.split()} <= set(re.findall(r"[\w-]+", output))
     assert documented - ours == {"web", "createsuperuser", "changepassword", "axes_reset"}
-    assert ours - documented == set(ALIASES)
+    assert ours <= documented
     assert manage().stdout == manage("help").stdout == manage("--help").stdout
 
 
@@ -112,7 +112,7 @@ def test_usage_text_shows_the_command_as_it_was_invoked(manage):
         ("-mpgbr", "status", "BASE_URL"),
         ("-mpgbr", "job list --help", "EMAIL_URL"),
         ("manage.py", "list_jobs", "DATABASE_URL"),
-        ("manage.py", "adopt_storage", "DEBUG"),
+        ("manage.py", "import_storage", "DEBUG"),
         ("manage.py", "shell -c pass", "STALE_SECONDS"),
         ("-mpgbr", "web", "WORKER_CONCURRENCY"),
         ("-mpgbr", "web", "LOG_LEVEL"),
@@ -171,7 +171,7 @@ def test_no_message_hardcodes_manage_py_or_make_commands():
 def test_doctor_reports_the_version():
     first = next(run.run_checks())
 
-    assert (first.subject, first.message) == ("version", f"pgbr {__version__}")
+    assert (first.title, first.detail) == ("version", f"pgbr {__version__}")
 
 
 def test_refused_command_prints_its_error_with_the_prefix_refused(capsys, transactional_db):

@@ -28,7 +28,7 @@ def parser_of(name):
         ("list-backups --json", "list_backups", ["--json"]),
         ("enqueue_backup list", "enqueue_backup", ["list"]),
         ("embedded_db stop", "embedded_db", ["stop"]),
-        ("seal-storage nas", "seal_storage", ["nas"]),
+        ("encrypt-storage nas", "encrypt_storage", ["nas"]),
     ],
 )
 def test_a_command_line_names_one_command(line, module, arguments):

@@ -24,7 +24,6 @@ KEY = "A" * 43 + "="
 def load(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Load:
     """Return the settings that result from a file with the given content."""
     monkeypatch.setattr(os, "environ", {"PGBR_HOME": str(tmp_path)})
-    monkeypatch.setattr(env, "NEWLY_READ", {})
     monkeypatch.setattr(env_file, "WARNINGS", [])
 
     def run(content: str | bytes) -> dict[str, Any]:
@@ -83,60 +82,10 @@ def test_ambiguous_env_file_line_gets_a_warning_with_its_number_but_not_its_valu
     assert "s3cret" not in shown
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "TRASH_DAYS = soon",
-        "DEBUG = perhaps",
-        "STORAGE_ENDPOINT = https://s3.test",
-        "SECRET_KEY_FILE = /nowhere",
-        "EMAIL_URL = soon",
-        "STALE_SECONDS = 20",
-        "HEARTBEAT_SECONDS = 60",
-        "CSRF_TRUSTED_ORIGINS = soon.test",
-        f"ENCRYPTION_KEY_FILE = {__file__}",
-        f"DATABASE_URL_FILE = {__file__}\nSECRET_KEY=s\nENCRYPTION_KEY={KEY}",
-        "ENCRYPTION_KEY = soon",
-        "DATABASE_URL = postgresql://u@db.test/d",
-        f"DATABASE_URL = soon\nSECRET_KEY=s\nENCRYPTION_KEY={KEY}",
-    ],
-)
-def test_invalid_env_file_line_that_older_releases_ignored_is_only_a_warning(load: Load, line: str) -> None:
-    settings = load(f"TRASH_DAYS=3\n{line}")
-    assert (settings["TRASH_DAYS"], settings["EMBEDDED_DATABASE"]) == (3, True)
-    (warning,) = env_file.WARNINGS
-    assert warning.startswith("Line 2 of ")
-    assert "soon" not in warning
-
-
-def test_invalid_value_on_a_standard_env_file_line_is_an_error(load: Load) -> None:
+@pytest.mark.parametrize("line", ["TRASH_DAYS=soon", "TRASH_DAYS = soon", "\ufeffTRASH_DAYS=soon"])
+def test_an_invalid_value_is_an_error_however_its_line_is_written(load: Load, line: str) -> None:
     with pytest.raises(ImproperlyConfigured, match="TRASH_DAYS"):
-        load("TRASH_DAYS=soon")
-
-
-def test_formerly_ignored_encryption_key_line_keeps_the_generated_key_for_decryption(load: Load) -> None:
-    (generated,) = load("")["ENCRYPTION_KEYS"]
-    assert load(f"ENCRYPTION_KEY = {KEY}")["ENCRYPTION_KEYS"] == [KEY, generated]
-
-
-def test_formerly_ignored_env_file_line_does_not_discard_the_keys_in_use(load: Load) -> None:
-    new = "B" + KEY[1:]
-    settings = load(f"ENCRYPTION_KEY={KEY}\nENCRYPTION_KEY = {new}\nSECRET_KEY=s\nSECRET_KEY =")
-    assert (settings["ENCRYPTION_KEYS"][:2], settings["SECRET_KEY"]) == ([new, KEY], "s")
-
-
-@pytest.mark.parametrize("in_use", [True, False])
-def test_formerly_ignored_env_file_line_does_not_switch_a_used_home_or_database(
-    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_use: bool
-) -> None:
-    del os.environ["PGBR_HOME"]
-    monkeypatch.setattr(env, "default_home", lambda *_: tmp_path)
-    if in_use:
-        (tmp_path / "embedded").mkdir()
-    lines = f"PGBR_HOME = {tmp_path}/new\nDATABASE_URL = postgresql://u@db.test/d\n"
-    settings = load(f"{lines}SECRET_KEY=s\nENCRYPTION_KEY={KEY}")
-    assert (settings["PGBR_HOME"] == tmp_path, settings["EMBEDDED_DATABASE"]) == (in_use, in_use)
-    assert len(env_file.WARNINGS) == 2 * in_use
+        load(line)
 
 
 def test_env_file_value_that_is_not_utf8_is_refused_with_its_line_number(load: Load) -> None:

@@ -11,7 +11,6 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from dashboard.management.commands.add_schedule import Command
 from jobs.catalog.storages import default_storage
 from jobs.databases import registration
 from jobs.models import BackupJob, Database, QueuedJob, Storage
@@ -36,14 +35,10 @@ ADD = ("add_schedule", "nightly", "--database", "shop", "--cron", "30 2 * * *")
 
 
 FLAGS = ("--encrypt-to", "--keep-tested", *(f"--health-check-{kind}" for kind in PingKind))
-ALIASES = ("--seal-to", "--keep-proven", *(f"--ping-{kind}" for kind in PingKind))
 
 
-@pytest.mark.parametrize("flags", [FLAGS, ALIASES])
-def test_add_schedule_flags_and_their_old_aliases_store_the_same_settings(
-    call: Call, shop: str, flags: tuple[str, ...]
-) -> None:
-    encrypt, keep, *checks = flags
+def test_add_schedule_stores_the_key_and_the_health_check_urls(call: Call, shop: str) -> None:
+    encrypt, keep, *checks = FLAGS
     urls = [f"https://monitor.test/{kind}" for kind in PingKind]
 
     said = call(*ADD, encrypt, PUBLIC_KEY, keep, *map("=".join, zip(checks, urls, strict=True)))
@@ -54,12 +49,6 @@ def test_add_schedule_flags_and_their_old_aliases_store_the_same_settings(
     assert [made.ping_start_url, made.ping_success_url, made.ping_failure_url] == urls
 
 
-def test_add_schedule_help_lists_the_flags_but_not_their_old_aliases() -> None:
-    text = Command().create_parser("manage.py", "add_schedule").format_help()
-
-    assert [flag for flag in (*FLAGS, *ALIASES) if flag in text] == list(FLAGS)
-
-
 def test_add_schedule_stores_every_option(call: Call, shop: str, superuser: User) -> None:
     bucket = Storage.objects.create(user=superuser, name="bucket", bucket="b")
 
@@ -67,9 +56,9 @@ def test_add_schedule_stores_every_option(call: Call, shop: str, superuser: User
         *ADD, "--timezone", "Europe/Berlin", "--storage", "bucket", "--storage", default_storage().name,
         "--skip-missed", "--skip-overlap", "--disabled", "--keep-last=1", "--keep-days=2", "--keep-hourly=3",
         "--keep-daily=4", "--keep-weekly=5", "--keep-monthly=6", "--keep-yearly=7", "--keep-bytes=50GB",
-        "--rerun-failed=3",
-        "--keep-failed=0", "--ping-start=https://a.example/", "--ping-success=https://b.example/",
-        "--ping-failure=https://c.example/", "--format=directory", "--jobs=2", "--seal-to", PUBLIC_KEY,
+        "--rerun-failed=3", "--keep-failed=0", "--health-check-start=https://a.example/",
+        "--health-check-success=https://b.example/", "--health-check-failure=https://c.example/",
+        "--format=directory", "--jobs=2", "--encrypt-to", PUBLIC_KEY,
     )  # fmt: skip
 
     assert said.code == 0, said
@@ -128,7 +117,7 @@ def test_add_schedule_warns_when_day_of_month_and_day_of_week_are_both_set(call:
         (["--storage", "attic"], "There is no storage named 'attic'"),
         (["--if-exists"], "`--if-exists` requires `--clean`"),
         (["--keep-failed=-1"], "`--keep-failed` must be a whole number from 0"),
-        (["--ping-success=https://me:pw@host/"], "must not contain a user or password"),
+        (["--health-check-success=https://me:pw@host/"], "must not contain a user or password"),
         (["--user", "nobody"], "no user named 'nobody'"),
         (["--keep-last=0"], "must be 1 or more"),
         (["--keep-bytes=0"], "must be 1 or more"),

@@ -53,7 +53,7 @@ def test_failed_drill_shows_in_schedule_health_doctor_metrics_status_and_overvie
     assert state(nightly) == label
     (finding,) = doctor.check_schedules()
     assert finding.level is Level.FAILED
-    assert finding.message.endswith(f"The last {label}: No key can decrypt it.")
+    assert finding.detail.endswith(f"The last {label}: No key can decrypt it.")
     (gauge,) = (
         family for family in metrics.collect_metrics() if family.name == "pgbr_schedule_drill_failing"
     )

@@ -18,7 +18,7 @@ from jobs.health.doctor.run import check_problems
 from jobs.models import BackupCopy, Database
 from jobs.restore.preflight.finding import Level
 from pgbr.postgres.client.errors import InvalidConninfo
-from schedules import doctor, self_backup, services
+from schedules import self_backup, services
 from schedules.models import Schedule
 from schedules.services import Plan
 from tests.dashboard.management.conftest import Call, call
@@ -115,8 +115,7 @@ def test_overview_and_doctor_ask_for_a_catalog_backup_until_one_is_scheduled(
     assert press not in client.get(home).content.decode(), "nothing is backed up yet"
     services.create(make_database("postgresql://h/x"), Plan("nightly", "@daily"), by=superuser)
     assert press in client.get(home).content.decode()
-    assert list(doctor.check_self_backup()) == list(check_problems())
-    findings = [(found.level, found.subject) for found in check_problems()]
+    findings = [(found.level, found.title) for found in check_problems()]
     assert findings == [(Level.WARNING, "backup of pgbr itself")]  # A released value of `doctor --json`.
     followed = client.post(press, follow=True)
     assert "are now scheduled" in followed.content.decode()

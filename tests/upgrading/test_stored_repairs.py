@@ -20,7 +20,7 @@ def instance(check_out, empty_database, source):
         yield made
 
 
-def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, source):
+def test_everything_that_the_earlier_release_stored_opens(instance, source):
     tables = ("repaired", "single", "several", "dumped", "timed", "users", "nightly")
     run(source, *map(ACCOUNTS.format, tables), POSTS, "INSERT INTO posts VALUES ('first', 1)")
     with instance.working():
@@ -65,41 +65,12 @@ def test_everything_that_the_earlier_release_stored_opens_and_applies(instance, 
     instance.run("undo", repair, "--redo", "--yes")
     assert plans(source, "repaired") == {"pro": 99, "gold": 1}
 
-    run(
-        source, "DELETE FROM dumped WHERE id = 1"
-    )  # The preview did not show this row, so it must stay deleted.
     with instance.working():
-        for table, rows in (("single", 100), ("dumped", 99), ("timed", 100)):
-            instance.run("repair", "shop", "--apply", previews[table], "--yes")
-            assert plans(source, table) == {"pro": rows}
-        refused = instance.attempt("repair", "shop", "--apply", previews["several"], "--yes")
-        assert "Start a new preview" in refused.stdout + refused.stderr
-        assert plans(source, "several") == {"trial": 100}
-        instance.run("repair", "shop", "--apply", instance.preview(*instance.history("several")[1]), "--yes")
-        assert plans(source, "several") == {"pro": 100}
-        refused = instance.attempt("repair", "shop", "--apply", previews["posts"], "--yes")
-        assert run(source, "SELECT title FROM posts") == []
-        assert "gone back since. Start a new preview" in refused.stdout + refused.stderr
-
-
-def test_an_earlier_preview_that_would_give_a_post_to_a_stranger_is_refused(instance, source):
-    run(source, ACCOUNTS.format("users"), POSTS)
-    with instance.working():
-        first = instance.result("backup", "shop")["id"]
-        run(source, "INSERT INTO users (name) VALUES ('ann'); INSERT INTO posts VALUES ('by ann', 101)")
-        options = ("--from", instance.result("backup", "shop")["id"], "--table", "users", "posts")
-        instance.run("restore", first, "--into=shop", "--mode=replace", "--yes")
-        run(source, "INSERT INTO users (name) VALUES ('stranger')")
-        preview = instance.preview(*options)
-
-    instance.upgrade()
-
-    with instance.working():
-        refused = instance.attempt("repair", "shop", "--apply", preview, "--yes")
-        assert run(source, "SELECT title FROM posts") == []
-        assert "Start a new preview" in refused.stdout + refused.stderr
-        skipped = instance.run("job", "skipped-rows", instance.preview(*options), "--output=-")
-    assert sorted(row["name"] + row["title"] for row in csv.DictReader(skipped.splitlines())) == [
-        "ann",
-        "by ann",
-    ]
+        before = {table: plans(source, table) for table in tables}
+        for preview in previews.values():
+            refused = instance.attempt("repair", "shop", "--apply", preview, "--yes")
+            assert "Start a new preview" in refused.stdout + refused.stderr
+        assert {table: plans(source, table) for table in tables} == before
+        for table in ("single", "several"):
+            instance.run("repair", "shop", "--apply", instance.preview(*instance.history(table)[1]), "--yes")
+            assert plans(source, table) == {"pro": 100}

@@ -51,7 +51,7 @@ def truncate(instance, source, table):
     return recovery_points(instance)[0]
 
 
-def test_everything_that_the_earlier_release_stored_opens_and_applies(check_out, empty_database, source):
+def test_everything_that_the_earlier_release_stored_opens(check_out, empty_database, source):
     tables = ("repaired", "single", "several", "dumped", "timed", "dismissed", "pending", "nightly")
     run(source, *map(ACCOUNTS.format, tables), "UPDATE single SET name = 'Zoë Quill' WHERE id = 5")
     with installed(check_out(RELEASE), empty_database(), source) as instance:
@@ -102,7 +102,9 @@ def test_everything_that_the_earlier_release_stored_opens_and_applies(check_out,
         with instance.working():
             run(source, "INSERT INTO nightly (name) SELECT name FROM several", "TRUNCATE nightly")
             for table, preview in previews.items():
-                instance.run("repair", "shop", "--apply", preview, "--yes")
-                assert plans(source, table) == {"pro": 100}
+                before = plans(source, table)
+                refused = instance.attempt("repair", "shop", "--apply", preview, "--yes")
+                assert "Start a new preview" in refused.stdout + refused.stderr
+                assert plans(source, table) == before
             until(lambda: len(recovery_points(instance)) == 4, "the last TRUNCATE is listed")
             assert alarmed_tables(instance) == {"pending"}

@@ -6,7 +6,6 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import add_flag
 from dashboard.management.base import UserCommand
 from dashboard.management.token_listing import as_json
 from jobs.access import tokens
@@ -32,10 +31,8 @@ class Command(UserCommand):
             metavar="DB",
             help="limit the token to these databases; repeatable (default: all)",
         )
-        add_flag(
-            parser,
+        parser.add_argument(
             "--expires-days",
-            alias="--expire-days",
             type=int,
             metavar="N",
             help="expire after this many days (default: never)",

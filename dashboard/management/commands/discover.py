@@ -11,7 +11,6 @@ from django.core.management.base import CommandParser
 from django.db import transaction
 
 from dashboard.management import text
-from dashboard.management.arguments import add_flag
 from dashboard.management.base import Refused, UserCommand, account_options
 from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
@@ -32,9 +31,7 @@ class Command(UserCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", help="a database whose server and credentials are used")
         selection = parser.add_mutually_exclusive_group()
-        add_flag(
-            selection, "--add", alias="--register", nargs="+", metavar="DATABASE", help="add these databases"
-        )
+        selection.add_argument("--add", nargs="+", metavar="DATABASE", help="add these databases")
         selection.add_argument("--all", action="store_true", help="add all new databases")
         parser.add_argument(
             "--schedule",

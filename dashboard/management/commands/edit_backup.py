@@ -6,7 +6,6 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import add_flag
 from dashboard.management.backup_command import BackupCommand
 from dashboard.management.base import Refused
 from jobs.catalog import trash
@@ -19,10 +18,8 @@ class Command(BackupCommand):
         super().add_arguments(parser)
         parser.add_argument("--label", metavar="TEXT", help="the new label (an empty one removes it)")
         expiry = parser.add_mutually_exclusive_group()
-        add_flag(
-            expiry,
+        expiry.add_argument(
             "--expire-days",
-            alias="--expires-days",
             type=int,
             metavar="N",
             help="move the backup to the trash N days after it completed (not N days from now)",

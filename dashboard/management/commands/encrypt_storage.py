@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import add_flag, find_named_storage, read_keys
+from dashboard.management.arguments import find_named_storage, read_keys
 from dashboard.management.base import PgbrCommand, Refused, add_user_option, add_yes_option
 from dashboard.management.text import printable
 from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
@@ -33,13 +33,9 @@ class Command(PgbrCommand):
         actions.add_argument(
             "--key-file", metavar="PATH", help="public or private age keys, one per line (- for stdin)"
         )
-        add_flag(
-            actions, "--disable", alias="--stop", action="store_true", help="stop encrypting new backups"
-        )
-        add_flag(
-            actions,
+        actions.add_argument("--disable", action="store_true", help="stop encrypting new backups")
+        actions.add_argument(
             "--delete-keys",
-            alias="--forget-keys",
             action="store_true",
             help="delete the stored private keys",
         )

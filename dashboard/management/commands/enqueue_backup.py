@@ -7,7 +7,7 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import add_flag, add_options, given_options
+from dashboard.management.arguments import add_options, given_options
 from dashboard.management.base import JobCommand
 from jobs import services
 from jobs.models import Database
@@ -34,10 +34,8 @@ class Command(JobCommand):
         )
         parser.add_argument("--label", default="", metavar="TEXT", help="a note to find the backup by")
         parser.add_argument("--pin", action="store_true", help="protect the backup from deletion and expiry")
-        add_flag(
-            parser,
+        parser.add_argument(
             "--expire-days",
-            alias="--expires-days",
             type=int,
             metavar="N",
             help="move the backup to the trash N days after it completes. With --pin, this applies only once "

@@ -156,10 +156,9 @@ def _option_controls(
     suffix = " (dump option)" if prefix else ""
     controls = {}
     for option in options:
-        label = option.label
-        for name in filter(None, (option.option, option.alias)):
-            controls[prefix + name] = _Control(label, choices if option.choices else {}, suffix=suffix)
-            if option.kind in ("switch", "either"):
-                off = "Off" if option.kind == "switch" else "No"
-                controls[f"no-{prefix}{name}"] = _Control(label, implied=off, suffix=suffix)
+        label, name = option.label, option.option
+        controls[prefix + name] = _Control(label, choices if option.choices else {}, suffix=suffix)
+        if option.kind in ("switch", "either"):
+            off = "Off" if option.kind == "switch" else "No"
+            controls[f"no-{prefix}{name}"] = _Control(label, implied=off, suffix=suffix)
     return controls

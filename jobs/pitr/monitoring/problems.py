@@ -331,7 +331,7 @@ def _unlimited_wal(server: PitrServer) -> Iterator[PitrProblem]:
         )
         remedy = (
             "Set a limit that the disk can hold on every node, or allow unlimited WAL "
-            "(--allow-unlimited-wal). With Patroni, use `patronictl edit-config`. Otherwise, run one "
+            "(`--allow-unlimited-wal`). With Patroni, use `patronictl edit-config`. Otherwise, run one "
             f"statement at a time as a PostgreSQL superuser: {LIMIT_SQL}"
         )
         yield PitrProblem(server.name, Kind.UNLIMITED_WAL, detail, remedy)

@@ -180,7 +180,7 @@ def keys_in_doubt(live: Description, verdict: Verdict) -> ReissuedKeys | None:
     reason, after = verdict.doubt
     was_truncated = reason is Reason.TRUNCATED
     text = reason.value.format(live.name)
-    return ReissuedKeys(live.table.oid, after, was_truncated, reached=verdict.reached, reason=text)
+    return ReissuedKeys(live.table.oid, after, was_truncated, text, reached=verdict.reached)
 
 
 def position_in(positions: Collection[SequencePosition], key: SequenceColumn) -> int | None:

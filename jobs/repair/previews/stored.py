@@ -34,12 +34,11 @@ from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.nearby import NearbyValues
 from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
-from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import same_repairs
 from jobs.repair.orders.order import RepairOrder
-from jobs.repair.orders.source import Period, Transactions
 from jobs.repair.selections.selection import Filter, RepairSelection, parse_where
 from jobs.runtime.control import JobControl
+from pgbr import __version__
 
 LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within a day.
 CHUNK_BYTES = 256 << 10
@@ -50,27 +49,14 @@ NEARBY = "nearby"
 ORIGIN = "origin"
 FILES = "files"  # The number of chunks of each file of the changes. It is written last.
 FILE_PREFIX = "file "
+RELEASE = "release"  # The version of pgbr that stored the changes. No other version applies them.
 
 
 def put_filter(job_id: UUID, order: RepairOrder) -> None:
-    """Store the order's conditions as they were typed.
-
-    An older worker must fail a job whose options it would ignore. One of 1.1.0 can read neither of the two
-    forms, and one of 1.2.0 cannot read the form with the key "selections".
-    """
-    source, texts = order.source, _typed_conditions(order.selection)
-    since_1_2 = replace(order.policy, skip_conflicts=False, keep_tables=(), keep_columns=())
-    since_1_3 = replace(since_1_2, adjust_columns=(), groups=())
-    is_newer_source = (
-        isinstance(source, Period)
-        or any(state.point for state in source.states)
-        or (isinstance(source, Transactions) and len(source.ids) > 1)
-    )
-    if order.pending_selections or since_1_3 != Policy():
-        added = map(_typed_conditions, order.added_selections)
-        _put(job_id, FILTER, 0, _seal_json({"selections": [texts, *added]}))
-    elif is_newer_source or since_1_2 != Policy() or any(texts.values()):
-        _put(job_id, FILTER, 0, _seal_json(texts))
+    """Store the order's conditions as they were typed."""
+    if order.pending_selections or order.selection.where or order.selection.where_new:
+        selections = [_typed_conditions(one) for one in (order.selection, *order.added_selections)]
+        _put(job_id, FILTER, 0, _seal_json({"selections": selections}))
 
 
 def load_filter(row: RestoreJob) -> Filter:
@@ -187,6 +173,7 @@ def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
                     return False
                 as_worker(job, control, _put, job.id, FILE_PREFIX + path.name, files[path.name], sealed)
                 files[path.name] += 1
+    as_worker(job, control, _put, job.id, RELEASE, 0, _seal_json(__version__))
     as_worker(job, control, _put, job.id, FILES, 0, _seal_json(files))
     return True
 
@@ -194,14 +181,22 @@ def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
 def find_changes(row: RestoreJob) -> RestoreJob | None:
     """Return a job that has stored the changes that `row` needs: itself or a preview of the same repair.
 
-    Changes from an unsafe incremental are ignored.
+    Changes from an unsafe incremental or from another release are ignored.
     """
     stored = _unexpired().filter(part=FILES).order_by("-expires_at").values_list("job_id", flat=True)
     for job_id in (*stored.filter(job_id=row.id), *stored.filter(job__in=same_repairs(row))):
+        if _is_from_another_release(job_id):
+            continue
         holder = RestoreJob.objects.filter(id=job_id).first()
         if holder and _is_reliable(holder) and (_forces_replay(holder) or not _forces_replay(row)):
             return holder
     return None
+
+
+def _is_from_another_release(job_id: UUID) -> bool:
+    """Return whether a version of pgbr with other checks has stored the job's changes."""
+    has_changes = _unexpired().filter(job_id=job_id, part=FILES).exists()
+    return has_changes and load_document(job_id, RELEASE) != __version__
 
 
 def _forces_replay(row: RestoreJob) -> bool:
@@ -212,6 +207,11 @@ def require_reliable_preview(preview_id: UUID | None) -> None:
     """Raise `Conflict` if the right changes may differ from those that the user has seen in a preview."""
     if preview_id is None:
         return
+    if _is_from_another_release(preview_id):
+        raise Conflict(
+            f"Another version of pgbr stored the rows of job {preview_id}, so they are not applied. "
+            "Start a new preview."
+        )
     preview = RestoreJob.objects.filter(id=preview_id).first()
     if preview and not _is_reliable(preview):
         raise Conflict(

@@ -30,10 +30,6 @@ class Finding:
     detail: str = ""
     remedy: str = ""
 
-    # The released names of the fields of doctor's findings.
-    subject = property(lambda self: self.title)
-    message = property(lambda self: self.detail)
-
     @property
     def text(self) -> str:
         """The title, detail and remedy as one paragraph."""

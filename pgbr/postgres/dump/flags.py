@@ -229,9 +229,6 @@ class DumpFlags(BaseFlags):
             problems.append("`--disable-triggers` requires `--data-only`.")
         return problems
 
-    # Released names.
-    in_words = describe
-
 
 def _codec_argument(codec: str, major: int) -> str:
     """Return the --compress value for this version of pg_dump.

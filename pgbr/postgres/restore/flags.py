@@ -244,12 +244,6 @@ class RestoreFlags(BaseFlags):
             problems.append("`--disable-triggers` requires `--data-only`.")
         return problems
 
-    # Released names.
-    in_words = describe
-    too_new_for = BaseFlags.unsupported_options
-    left_out = omit_options
-    unselective = without_selection
-
 
 def _describe_restore_option(field: Field, value: Any) -> str:
     if value is False and field.name in DISABLED_LABELS:

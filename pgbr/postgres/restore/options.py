@@ -40,7 +40,7 @@ RESTORE_FIELDS = (
           "0: no time limit.", "common", high=3650),
     Field("accept_errors", "switch", "continue-on-error", "Continue on error",
           "Skip statements that fail, and complete the restore with warnings. The objects or rows that "
-          "failed will be missing.", "common", alias="accept-errors"),
+          "failed will be missing.", "common"),
     Field("schemas", "patterns", "schema", "Include schemas",
           "Patterns as in psql: * and ? are wildcards, and double quotes preserve case. Each pattern must "
           "match a schema.", "what"),

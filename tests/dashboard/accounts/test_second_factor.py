@@ -316,7 +316,7 @@ def test_2fa_login_fails_with_advice_without_the_master_key_and_works_after_rota
     assert "user reset-2fa --user ada" in submit(client, device.code())
     assert not is_logged_in(client)
     assert b"Cannot be decrypted" in device.client.get(SETUP).content
-    assert "the authenticator secret of user 'ada'" in next(check_keys()).message
+    assert "the authenticator secret of user 'ada'" in next(check_keys()).detail
 
     settings.ENCRYPTION_KEYS = new + old
     reencrypt_all()

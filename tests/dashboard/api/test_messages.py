@@ -24,7 +24,7 @@ from tests.dashboard.api.conftest import ApiClient, client_for
         ("`--no-dump-large-objects`", "`dump_options.large_objects: false`"),
         ("`pgbr disable_pitr 'a/b c'`", "`POST /api/v1/pitr/servers/a%2Fb%20c/disable`"),
         ("`pgbr enable_pitr shop --storage STORAGE`", "`POST /api/v1/pitr/servers` with `storage`"),
-        ("allow unlimited WAL (--allow-unlimited-wal).", "allow unlimited WAL (`allow_unlimited_wal`)."),
+        ("allow unlimited WAL (`--allow-unlimited-wal`).", "allow unlimited WAL (`allow_unlimited_wal`)."),
         ("none yet (see `pgbr database add`).", "none yet (see `POST /api/v1/databases`)."),
         ("`encrypt_storage --key-file PATH --keep`", "`encrypt_storage --key-file PATH --keep`"),
         ("`pgbr runworker`", "`pgbr runworker`"),

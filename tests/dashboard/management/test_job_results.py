@@ -60,7 +60,7 @@ def test_cli_notifications_and_pages_show_a_restores_target_and_failed_statement
     client = browser(superuser)
     for kind, command in commands.items():
         target = f"{shop.name} {kind} copy"
-        said = call(*command, "--as", target, "--accept-errors", "--yes", "--wait", "--json")
+        said = call(*command, "--as", target, "--continue-on-error", "--yes", "--wait", "--json")
         assert said.code == 0, said.err
         (job,) = said.objects
         assert shop.number("SELECT count(*) FROM lost", target) == 0

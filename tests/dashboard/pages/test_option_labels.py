@@ -42,7 +42,6 @@ TARGET_LABELS = {name: field.label for name, field in MigrationTargetForm.base_f
         ("--no-single-transaction", "“{single_transaction}: No”"),
         ("--no-exit-on-error", "“{exit_on_error}: Off”"),
         ("--continue-on-error", "“{accept_errors}”"),
-        ("--accept-errors", "“{accept_errors}”"),
         ("--as NAME", "“{name}”"),
         ("--mode", "“{mode}”"),
         ("--key-file", "“Private key”"),
@@ -97,7 +96,7 @@ def test_flag_to_label_conversion_leaves_commands_and_unknown_flags_unchanged(me
         ("Run `pgbr storage declare-lost --host h`.", "Use “Declare host h lost” on the storage's page."),
         ("Enter it on its page, or run `pgbr database add`.", "Enter it on its page."),
         (
-            "Allow unlimited WAL (--allow-unlimited-wal).",
+            "Allow unlimited WAL (`--allow-unlimited-wal`).",
             "Allow unlimited WAL (in the settings of point-in-time recovery).",
         ),
         ("Wait, or run `pgbr runworker`.", "Wait, or run `pgbr runworker`."),

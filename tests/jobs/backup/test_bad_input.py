@@ -86,7 +86,6 @@ def test_backup_fails_with_advice_if_no_client_tools_can_be_installed(
     backups: Backups, shop: Source, fails: Fail, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jobs.runtime.programs.toolsets", list)
-    monkeypatch.setattr("pgbr.postgres.client.programs.binaries.leftover_wheel", lambda: None)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
     fails(backups.order(backups.register(shop.url)), "Client tools found: none", "pgtools install 17")
     monkeypatch.undo()

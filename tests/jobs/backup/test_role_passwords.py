@@ -67,7 +67,7 @@ def test_roles_are_saved_without_passwords_if_reading_those_fails(backups, serve
 
 def test_an_unencrypted_storage_with_password_hashes_is_reported(backups, server, folder, superuser, client):
     def reported() -> list[bool]:
-        found = [one for one in check_storages() if HASHES in one.message]
+        found = [one for one in check_storages() if HASHES in one.detail]
         assert all(one.level is Level.WARNING for one in found)
         return [
             bool(found),

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
-from django.utils.module_loading import import_string
 from pytest_django.fixtures import Settings
 
 from dashboard.monitoring.metrics import render_metrics
@@ -73,26 +72,6 @@ def test_a_storage_that_only_denies_deletion_is_listed_but_not_notified(user: Us
     assert [one.detail for one in listed(user, kinds.STORAGE_TEST_FAILED)] == ["denied"]
     assert listed(other_user, kinds.STORAGE_TEST_FAILED) == []
     assert [alert for alert in current_alerts() if alert.kind == "storage"] == []
-
-
-@pytest.mark.parametrize(
-    ("path", "subjects"),
-    [
-        ("jobs.notifying.troubles.workers", ["workers"]),
-        ("jobs.notifying.troubles.storages", ["storage"]),
-        ("jobs.verifying.troubles.damaged", ["copies"]),
-        ("jobs.alarm.troubles.unseen", []),
-        ("schedules.troubles.troubles", []),
-        ("jobs.health.pitr_detectors.pitr_problems", []),
-    ],
-)
-def test_a_released_detector_yields_only_its_own_alerts(
-    finished_backup: FinishedBackup, path: str, subjects: list[str]
-) -> None:
-    finished_backup(default_storage()).copies.update(state="failed", completed_at=Now(), error="bad checksum")
-    Storage.objects.create(name="full", test_result={"put": "disk full"})
-
-    assert [alert.subject.split()[0] for alert in import_string(path)()] == subjects
 
 
 def test_every_kind_has_its_own_key() -> None:

@@ -87,7 +87,7 @@ def test_a_filling_disk_is_reported_once_while_the_next_backup_still_fits(
     leave_free(nas, 7)
     assert notifications() == ["The storage nas is running out of space"]
     assert (overview(user), metric("space_low", "nas")) == (["is running out of space"], 1)
-    assert "free space of 'nas'" in [each.subject for each in connectivity.check_storages()]
+    assert "free space of 'nas'" in [each.title for each in connectivity.check_storages()]
     for megabytes in (11, 7, 11):  # Retention and the next backup take turns.
         leave_free(nas, megabytes)
         assert notifications() == []
@@ -159,7 +159,7 @@ def test_a_sas_token_is_reported_two_weeks_before_it_expires(user: User, make_ta
     expires_in(13)
     assert notifications() == ["The storage azure has a SAS token that expires soon"]
     assert overview(user) == ["has a SAS token that expires soon"]
-    assert "SAS token of 'azure'" in [each.subject for each in check_problems()]
+    assert "SAS token of 'azure'" in [each.title for each in check_problems()]
     expires_in(-1)
     assert notifications() == ["The storage azure has an expired SAS token"]
     expires_in(365)

@@ -50,7 +50,7 @@ def send(
 
 
 def email_findings() -> list[Finding]:
-    return [finding for finding in run_checks() if finding.subject == "email"]
+    return [finding for finding in run_checks() if finding.title == "email"]
 
 
 def test_smtp_password_is_sent_over_starttls_even_with_an_unverifiable_certificate(

@@ -165,7 +165,7 @@ def test_every_interface_says_not_tested_until_a_drill_has_passed(server, client
     def shown():
         (finding,) = check_pitr()
         assert finding.level is Level.OK
-        texts = [call("pitr_status").out, finding.message]
+        texts = [call("pitr_status").out, finding.detail]
         badges = ['"badge-text">Not tested<' in client.get(page).text for page in pages]
         return {*badges, *("Not tested" in text for text in texts), not is_tested(server)}
 

@@ -10,10 +10,11 @@ from django.utils import timezone
 
 from dashboard.monitoring.metrics import collect_metrics
 from jobs.health.doctor.pitr_servers import check_pitr
-from jobs.health.pitr_detectors import pitr_problems, server_path
+from jobs.health.pitr_detectors import server_path
 from jobs.models import BackupCopy, LastingTrouble, Notification, PitrServer, QueuedJob, RestoreJob, WalGap
 from jobs.pitr.monitoring.problems import problems_of
 from jobs.restore.preflight.finding import Level
+from tests.alerts import pitr_alerts
 from tests.dashboard.api.conftest import client_for
 from tests.jobs.notifications.conftest import collect_notifications, make_target, sink
 from tests.jobs.notifications.workers import ROLES, set_running_workers
@@ -66,7 +67,7 @@ def test_doctor_and_metrics_show_the_window_and_lag_of_a_healthy_pitr_server(ser
     assert kinds(server) == []
     (finding,) = check_pitr()
     assert finding.level is Level.OK
-    assert f"recoverable from {server.created_at:%Y-%m-%d %H:%M:%S}" in finding.message
+    assert f"recoverable from {server.created_at:%Y-%m-%d %H:%M:%S}" in finding.detail
     found = metrics()
     assert found["window_start_timestamp_seconds", None] == server.created_at.timestamp()
     assert found["window_end_timestamp_seconds", None] >= server.caught_up_at.timestamp()
@@ -94,7 +95,7 @@ def test_pitr_problem_appears_in_metrics_doctor_and_the_overview(
     assert metrics()["problem", kind] == 1
     (finding,) = check_pitr()
     assert finding.level is level
-    assert text in finding.message + finding.remedy
+    assert text in finding.detail + finding.remedy
     overview = page_for(superuser, "/admin/")
     on_pages = {"drill_failed": "Run a drill", "slot_left": "Mark as dropped"}
     assert on_pages.get(kind, text) in overview
@@ -128,7 +129,7 @@ def test_failed_base_backup_and_drill_are_listed_as_pitr_problems_with_their_err
     drill = RestoreJob.objects.create(user=server.user, mode="drill", status="failed", error="Bad page.")
     change(server, drill_result="failed", drill_id=drill.pk)
     assert [one.detail for one in problems_of(server)] == ["No free slot.", "Bad page."]
-    assert list(pitr_problems()) == []  # The jobs' own failures are notified.
+    assert pitr_alerts() == []  # The jobs' own failures are notified.
 
 
 def test_every_wal_gap_is_notified_and_stays_a_problem_for_a_day(server, superuser, make_target):
@@ -166,7 +167,7 @@ def test_only_superusers_see_pitr_problems_even_if_the_owner_was_demoted(user, s
 
 def test_pitr_health_checks_run_one_query_each_when_pitr_is_unused(db, django_assert_num_queries):
     with django_assert_num_queries(2):
-        assert [*pitr_problems(), *check_pitr()] == []
+        assert [*pitr_alerts(), *check_pitr()] == []
 
 
 def test_skipped_incrementals_are_notified_once_and_only_if_the_server_is_set_up_for_them(

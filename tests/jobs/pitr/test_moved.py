@@ -8,12 +8,13 @@ from django.urls import reverse
 
 from dashboard.resources.databases import DATABASES
 from jobs.health.doctor.pitr_servers import check_pitr
-from jobs.health.pitr_detectors import pitr_problems, server_path
+from jobs.health.pitr_detectors import server_path
 from jobs.models import PitrServer
 from jobs.pitr.setup.enable import PitrSettings
 from jobs.pitr.windows import windows_of
 from jobs.restore.preflight.finding import Level
 from schedules.pitr_schedules import enable_pitr
+from tests.alerts import pitr_alerts
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.config.conftest import SHOP, apply
 from tests.dashboard.management.conftest import call
@@ -56,7 +57,7 @@ def reports(shop, superuser, client, call):
             "status": said.out + said.err,
             "page": client.get(reverse("admin:jobs_database_overview", args=[shop.pk])).text,
             "overview": client.get("/admin/").text,
-            "notification": str(list(pitr_problems())),
+            "notification": str(pitr_alerts()),
         }
         return {name for name, text in texts.items() if LOST in text}
 
@@ -152,7 +153,7 @@ def test_dismissing_a_moved_databases_pitr_alert_leaves_the_old_server_enabled(
 
     assert (reports(), slots(source)) == (set(), [server.slot_name])
     assert "not enabled for 'shop'" in call("pitr_status", "shop").err
-    assert [each.subject for each in check_pitr()] == ["point-in-time recovery of 'wiki'"]
+    assert [each.title for each in check_pitr()] == ["point-in-time recovery of 'wiki'"]
 
 
 def test_changing_a_url_to_another_address_of_the_same_server_keeps_pitr(

@@ -12,7 +12,6 @@ import pytest
 from django.utils import timezone
 
 from jobs.health.doctor.pitr_servers import check_pitr
-from jobs.health.pitr_detectors import pitr_problems
 from jobs.models import BackupJob, PitrServer, WorkerProcess
 from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
@@ -22,6 +21,7 @@ from jobs.worker.registry import host_facts
 from pgbr.postgres.servers import server_tools
 from pgbr.postgres.servers.features import find_builds, most_capable
 from tests import servers
+from tests.alerts import pitr_alerts
 from tests.dashboard.management.conftest import call
 from tests.debian import debian_server, program
 from tests.jobs.pitr import sources
@@ -130,7 +130,7 @@ def test_past_lz4_wal_compression_is_reported_until_a_build_with_lz4_is_installe
 
     assert re.search(f"{LZ4_WAL}.*package postgresql-15", details(server)["missing_feature"])
     assert [each.level for each in check_pitr()] == [Level.FAILED]
-    assert "postgresql-15" in str(list(pitr_problems()))
+    assert "postgresql-15" in str(pitr_alerts())
     order = RecoveryOrder(server, "shop", at, None, shop, "new", "copy")
     enqueue_recovery(order, by=superuser)
     assert "built without" in run_queued().error

@@ -5,10 +5,10 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from jobs.health.pitr_detectors import pitr_problems
 from jobs.models.pitr import PitrServer
 from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.source import slot_losses
+from tests.alerts import pitr_alerts
 from tests.jobs.pitr.streamed import fill_segments, run, slot_state
 from tests.jobs.pitr.streaming import protect, streaming
 
@@ -40,7 +40,7 @@ def test_repeatedly_dropped_slot_is_reported_with_a_patroni_ignore_slots_hint(so
     lose_slot()
     (problem,) = problems_of(server)
     assert f"ignore_slots: [{{name: {server.slot_name}, type: physical}}]" in problem.remedy
-    assert [one.subject for one in pitr_problems()] == [f"pitr slot_dropped {server.pk}"]
+    assert [one.subject for one in pitr_alerts()] == [f"pitr slot_dropped {server.pk}"]
 
 
 def test_slot_losses_from_failovers_or_days_ago_are_not_reported():

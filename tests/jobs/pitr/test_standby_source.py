@@ -8,10 +8,10 @@ import pytest
 
 from jobs.access.secrets import encrypt
 from jobs.databases.registration import register
-from jobs.health.pitr_detectors import pitr_problems
 from jobs.pitr.monitoring import problems
 from jobs.pitr.monitoring.status import status_of
 from jobs.pitr.windows import windows_of
+from tests.alerts import pitr_alerts
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.streamed import commit, run, stored
 from tests.jobs.pitr.streaming import protect, streaming
@@ -72,7 +72,7 @@ def test_stalled_or_disconnected_standby_is_reported_and_does_not_extend_the_win
                 stalled_at = datetime.now(UTC)
                 commit(source)
                 problem_of(streamer, "its replication has stalled or is behind")
-                assert [one.subject for one in pitr_problems()] == [f"pitr standby {server.pk}"]
+                assert [one.subject for one in pitr_alerts()] == [f"pitr standby {server.pk}"]
 
                 # This role can also see when the last message arrived.
                 run(standby, "ALTER SYSTEM SET wal_receiver_timeout = '1s'", "SELECT pg_reload_conf()")

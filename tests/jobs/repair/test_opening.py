@@ -146,23 +146,18 @@ def as_stored_by_an_earlier_release(job):
     """Remove the keys and parts that previews have had since they show titles."""
     result = job.repair["result"]
     del job.repair["keep_bookkeeping"], job.repair["allow_overlaps"], result["outline"]
-    part = f"{stored.FILE_PREFIX}changes.json"
-    changes = stored.load_document(job.id, part)
-    del changes["nearby_values"]
-    for nearby in (result["nearby"], changes["nearby"]):
-        for line in (*nearby["related"], *nearby["others"]):
-            del line["columns"], line["is_alike"]
+    for line in (*result["nearby"]["related"], *result["nearby"]["others"]):
+        del line["columns"], line["is_alike"]
     samples = stored.load_document(job.id, stored.SAMPLES)
     for sample in samples:
         del sample["written"], sample["title"]
-    stored.delete_document(job.id, stored.NEARBY)
-    for name, document in ((part, changes), (stored.SAMPLES, samples)):
-        stored.delete_document(job.id, name)
-        stored.put_document(job.id, name, document)
+    for part in (stored.NEARBY, stored.RELEASE, stored.SAMPLES):
+        stored.delete_document(job.id, part)
+    stored.put_document(job.id, stored.SAMPLES, samples)
     job.save()
 
 
-def test_preview_that_an_earlier_release_stored_opens_and_is_applied(reader):
+def test_preview_that_an_earlier_release_stored_opens_but_is_not_applied(reader):
     shop = reader.repairs.start(TRACKER)
     mistake = shop.commit("UPDATE issues SET project_id = 2, subject = 'wrong' WHERE id < 13")
     later = shop.commit("UPDATE issues SET subject = 'later' WHERE id = 12")
@@ -177,6 +172,4 @@ def test_preview_that_an_earlier_release_stored_opens_and_is_applied(reader):
     assert api.get(f"/jobs/{job.id}").status_code == 200
     assert api.get(f"/repairs/{job.id}/samples").status_code == 200
 
-    reader.apply(page, **{"answer-0": "leave"})
-    rows = "SELECT project_id || ' ' || subject FROM issues WHERE id < 13 ORDER BY id"
-    assert shop.run(rows) == ["1 Dredge berth 11", "2 later"]
+    assert "Start a new preview" in reader.repairs.enqueue(f"--apply={job.id}").err

@@ -5,7 +5,6 @@ import io
 
 import pytest
 
-from jobs.models import RepairChunk
 from jobs.repair.previews import stored
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
@@ -127,14 +126,12 @@ def test_counter_loses_only_the_differences_of_the_selected_transactions(repairs
     assert shop.run("SELECT logins FROM t ORDER BY id") == [3, 6, 9]
 
 
-def test_set_that_an_earlier_release_stored_needs_a_new_preview(repairs):
+def test_rows_that_another_version_stored_need_a_new_preview(repairs, monkeypatch):
     shop = repairs.start(ACCOUNTS)
     run = each(*(shop.commit(f"DELETE FROM t WHERE id = {number}") for number in (1, 2)))
     preview = repairs.repair(*run, "--preview")
-    files = stored.load_document(preview.id, stored.FILES)
-    del files["0.commits"]
-    RepairChunk.objects.filter(part=stored.FILES).update(sealed_data=stored._seal_json(files))
-    assert "Start a new preview" in repairs.attempt(f"--apply={preview.id}").error
+    monkeypatch.setattr(stored, "__version__", "99.0.0")
+    assert "Start a new preview" in repairs.enqueue(f"--apply={preview.id}").err
     repairs.repair(f"--apply={repairs.repair(*run, '--preview').id}")
     assert shop.run(PLANS) == ["1pro", "2pro", "3pro"]
 

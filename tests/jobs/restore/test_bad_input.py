@@ -122,7 +122,6 @@ def test_restore_without_a_new_enough_pg_restore_fails_and_says_what_to_install(
     from tests.jobs.backup.restore_tools import toolset
 
     monkeypatch.setattr("pgbr.postgres.client.programs.binaries.discover_toolsets", lambda *_: [toolset(15)])
-    monkeypatch.setattr("pgbr.postgres.client.programs.binaries.leftover_wheel", lambda: None)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
     failing.take(backup, "new", {}, "client tools found: 15", "pgtools install 17")
 

@@ -21,7 +21,6 @@ def fake(folder: Path, version: str) -> Path:
 @pytest.fixture
 def no_system_postgresql(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine without PostgreSQL."""
-    monkeypatch.setattr(server_tools, "leftover_wheel", lambda: None)
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
     monkeypatch.setenv("PATH", "/nonexistent")
     monkeypatch.delenv("PGBR_PG_BIN", raising=False)

@@ -82,8 +82,8 @@ def test_storage_ignoring_if_none_match_is_usable_but_ui_api_and_doctor_warn(
     assert (result.ok, result.error) == (True, None)
     assert result.operations == dict.fromkeys(("write", "read", "list", "delete"), True)
     assert [WARNING in each for each in result.warnings] == [True]
-    (finding,) = (each for each in check_storages() if each.subject == "storage 'bucket'")
-    assert (finding.level, WARNING in finding.message) == (Level.WARNING, True)
+    (finding,) = (each for each in check_storages() if each.title == "storage 'bucket'")
+    assert (finding.level, WARNING in finding.detail) == (Level.WARNING, True)
     assert weed.keys(overwriting_storage.bucket) == []
 
 

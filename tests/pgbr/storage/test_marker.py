@@ -80,9 +80,7 @@ def remove_marker(storage: Storage) -> None:
 
 def mount_errors() -> str:
     return " ".join(
-        each.message
-        for each in (*connectivity.check_storages(), *check_problems())
-        if "Mount" in each.message
+        each.detail for each in (*connectivity.check_storages(), *check_problems()) if "Mount" in each.detail
     )
 
 

@@ -71,12 +71,12 @@ def test_following_the_advice_of_doctor_repairs_a_storage(
 ) -> None:
     def remedy(**changes: str) -> str:
         Storage.objects.filter(pk=nas.pk).update(**changes)
-        return next(each.remedy for each in check_storages() if each.subject == "storage 'nas'")
+        return next(each.remedy for each in check_storages() if each.title == "storage 'nas'")
 
     def edit_command(advice: str) -> list[str]:
         return shlex.split(re.findall(r"(storage edit .*?)`", advice)[0])
 
-    assert [each.subject for each in check_ssh_client()] == ["SSH client"]
+    assert [each.title for each in check_ssh_client()] == ["SSH client"]
     assert call(*edit_command(remedy(sealed_secret="damaged")), "--generate-ssh-key").code == 0
     sftp_server.authorize(remedy().rpartition(": ")[2])
     assert remedy() == ""

@@ -66,7 +66,7 @@ def test_empty_storage_directory_is_refused_only_if_the_catalog_lists_backups_in
     with pytest.raises(StoreError, match="is empty"):
         store_for(nas, to_write=True).prepare()
     assert "is empty" in probe_storage(nas, by=user)["put"]
-    found = {each.subject: each.message for each in connectivity.check_storages()}
+    found = {each.title: each.detail for each in connectivity.check_storages()}
     assert "is empty" in found["storage 'nas'"]
     backup.copies.update(state="failed", error="The object is gone from its storage")  # as a sweep does
     with pytest.raises(StoreError, match="is empty"):

@@ -65,6 +65,6 @@ def test_schema_only_backup_does_not_make_a_full_backup_schedule_healthy(
 def test_doctor_warns_until_a_schedule_backs_up_data(make_schedule: MakeSchedule) -> None:
     make_schedule("definitions", flags=FLAGS["s"])
     (finding,) = doctor.check_schedules()
-    assert "No schedule backs up the data of 'shop'" in finding.message
+    assert "No schedule backs up the data of 'shop'" in finding.detail
     make_schedule("full")
     assert {finding.level for finding in doctor.check_schedules()} == {Level.OK}

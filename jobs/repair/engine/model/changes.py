@@ -6,7 +6,7 @@ rows that replaced them. A number in both files is an updated row, one only in "
 only in "new" an inserted row. A missing file has no rows.
 
 For several transactions, those two have each row before the first commit and after the last. Further files
-split these changes by transaction. An earlier release reads only the first of them.
+split these changes by transaction.
 
 - "mixed" has the numbers of the rows that other transactions changed too. They may be in no other file.
 - "commits" has a line for each change: its number, its row's number, the LSN of its commit, whether the row
@@ -126,15 +126,15 @@ class ReissuedKeys:
 
     Unless the table `was_truncated`, that holds only up to the sequence's present position, or up to one that
     it had `reached`. With `groups`, there is a file of digests, as `jobs.repair.engine.keys.reissued_keys`
-    describes. The default `reason` is for previews up to 1.4.0, which stored none.
+    describes.
     """
 
     oid: int
     after: int
     was_truncated: bool
+    reason: str
     groups: list[list[int]] = field(default_factory=list)
     reached: int = 0
-    reason: str = "a table was emptied or restored, or its sequence went back or reached imported keys"
 
     def path(self, folder: Path) -> Path:
         return folder / f"{self.oid}.digests"
@@ -151,8 +151,8 @@ class Changes:
     For each of the `sequences` whose position is unknown, `estimated` has its live position at the
     time when the rows were read. `issued` has the highest number that a sequence had passed, if that is
     known. Each job finds it again, so it is not loaded. `commit_times` are those of reverted transactions, in
-    ISO format. Previews up to 1.4.0 lack them. `deleted_soon` counts, by a table's OID, the updated rows
-    that a nearby transaction then deleted.
+    ISO format. `deleted_soon` counts, by a table's OID, the updated rows that a nearby transaction then
+    deleted.
     """
 
     folder: Path
@@ -170,7 +170,6 @@ class Changes:
     source: Identifiers = field(default_factory=Identifiers)
     estimated: list[SequencePosition] = field(default_factory=list)
     nearby: Nearby = field(default_factory=Nearby)
-    lacks_key_evidence: bool = False  # Up to 1.3.0, previews had no `source`, nor the parents' sequences.
     issued: list[SequencePosition] = field(default_factory=list)
     commit_times: list[str] = field(default_factory=list)
     nearby_values: list[NearbyValues] = field(default_factory=list, repr=False)
@@ -178,7 +177,7 @@ class Changes:
 
     @property
     def is_set(self) -> bool:
-        """Whether the changes are split by transaction. The sets that 1.2.0 and 1.3.0 stored are not."""
+        """Whether the changes are split by transaction."""
         return rows_file(self.folder, 0, "commits").exists()
 
     def save(self) -> None:
@@ -196,20 +195,19 @@ class Changes:
             values["encoding"],
             _positions(values["sequences"]),
             values["warnings"],
-            restarted=_keys(values.get("restarted", [])),
-            emptied=_keys(values.get("emptied", [])),
-            referring=values.get("referring", []),
-            notes=values.get("notes", []),
-            mapped=values.get("mapped", []),
-            others=[OtherChanges(**one) for one in values.get("others", ())],
-            reissued=[ReissuedKeys(**one) for one in values.get("reissued", ())],
-            source=Identifiers(**values.get("source", {})),
-            estimated=_positions(values.get("estimated", [])),
-            nearby=Nearby.from_dict(values.get("nearby", {})),
-            lacks_key_evidence=values.get("lacks_key_evidence", "source" not in values),
-            commit_times=values.get("commit_times", []),
-            nearby_values=[NearbyValues(**one) for one in values.get("nearby_values", ())],
-            deleted_soon={int(oid): rows for oid, rows in values.get("deleted_soon", {}).items()},
+            restarted=_keys(values["restarted"]),
+            emptied=_keys(values["emptied"]),
+            referring=values["referring"],
+            notes=values["notes"],
+            mapped=values["mapped"],
+            others=[OtherChanges(**one) for one in values["others"]],
+            reissued=[ReissuedKeys(**one) for one in values["reissued"]],
+            source=Identifiers(**values["source"]),
+            estimated=_positions(values["estimated"]),
+            nearby=Nearby.from_dict(values["nearby"]),
+            commit_times=values["commit_times"],
+            nearby_values=[NearbyValues(**one) for one in values["nearby_values"]],
+            deleted_soon={int(oid): rows for oid, rows in values["deleted_soon"].items()},
         )
 
 

@@ -21,7 +21,6 @@ from pgbr.postgres.servers.server_tools import (
     INSTALLABLE,
     download_advice,
     installed_directories,
-    leftover_wheel,
 )
 from pgbr.postgres.versions import UNCONFIRMED_DOWNLOADS
 
@@ -91,10 +90,6 @@ def ensure_toolset(
     try:
         return [*toolsets, install_toolset(to_install, installed)]
     except NoClientTools as error:
-        if wheel := leftover_wheel():
-            with suppress(NoClientTools):
-                if fits(tools := probe_toolset(wheel.bin)):
-                    return [*toolsets, tools]
         raise NoClientTools(
             f"This requires the client tools of PostgreSQL {to_install} or newer. Client tools found: "
             f"{_format_majors(toolsets)}. {error}"

@@ -195,7 +195,7 @@ def test_sso_login_is_hidden_and_disabled_when_no_issuer_is_configured(sso: Sso)
 
 def test_doctor_reports_working_misconfigured_and_disabled_sso(sso: Sso) -> None:
     def findings() -> str:
-        return "\n".join(f"{Level(each.level).name.lower()}: {each.message}" for each in check_sso())
+        return "\n".join(f"{Level(each.level).name.lower()}: {each.detail}" for each in check_sso())
 
     sso.log_in()
     assert findings() == (

@@ -13,12 +13,13 @@ from pytest_django.fixtures import Settings
 from jobs.catalog.download import probe_storage
 from jobs.catalog.storages import default_storage
 from jobs.catalog.sweep.task import last_sweep_error, request_sweep, sweep_due, sweep_storage
-from jobs.health.problems import storage_problems
+from jobs.health.detectors import storage_problems
 from jobs.models import BackupCopy, BackupJob, Storage
 from pgbr.storage.base import StoreError
 from pgbr.storage.local.store import LocalStore
 from pgbr.storage.s3.store import S3Store
 from tests import s3server
+from tests.alerts import alerts_of
 from tests.jobs.catalog.sweep.conftest import CONTENT, copy_of, put
 
 pytestmark = pytest.mark.django_db
@@ -84,11 +85,11 @@ def test_only_a_passed_storage_test_clears_the_error_of_a_scan(
         denied.setattr(LocalStore, "list", lambda *_: map(refuse, [None]))
         sweep_storage(nas)
         assert probe_storage(nas, by=user)["list"]
-    assert len(list(storage_problems())) == 1
+    assert len(alerts_of(storage_problems)) == 1
     nas.refresh_from_db()
     assert "cannot be listed" in last_sweep_error(nas)
     probe_storage(nas, by=user)
-    assert list(storage_problems()) == []
+    assert alerts_of(storage_problems) == []
 
 
 def refuse(*_: object) -> None:

@@ -34,12 +34,12 @@ def release(text: str) -> Version:
 
 def test_one_warning_names_each_effect_and_the_release_that_fixes_all() -> None:
     (found,) = bugs.check_programs(clients((18, 1)))
-    assert "sequence" in found.message
-    assert "NOT NULL" in found.message
+    assert "sequence" in found.detail
+    assert "NOT NULL" in found.detail
     assert found.remedy.startswith("Install PostgreSQL 18.7 or later")
 
     (found,) = bugs.check_programs(clients((18, 2)))
-    assert "sequence" not in found.message
+    assert "sequence" not in found.detail
 
 
 def test_fixed_superseded_and_unlisted_client_tools_cause_no_warning() -> None:
@@ -63,7 +63,7 @@ def test_fixed_releases_and_later_prereleases_have_no_known_bug(version: str) ->
 @pytest.mark.parametrize(("affected", "fixed"), [("17.6", "17.7"), ("18.6", "18.7"), ("19rc1", "19.0")])
 def test_the_not_null_bug_is_reported_until_the_advised_release(affected: str, fixed: str) -> None:
     (found,) = bugs.check_programs(clients(release(affected)))
-    assert found.message.startswith(f"In PostgreSQL {affected}, pg_dump can omit or alter a NOT NULL")
+    assert found.detail.startswith(f"In PostgreSQL {affected}, pg_dump can omit or alter a NOT NULL")
     assert found.remedy.startswith(f"Install PostgreSQL {fixed} or later")
 
     assert list(bugs.check_programs(clients(release(fixed)))) == []
@@ -114,7 +114,7 @@ def test_a_recovery_server_is_reported_if_it_is_needed_and_until_it_is_updated(
 
     recorded_server(user, major=15, enabled=False)
     (found,) = bugs.check_programs([])
-    assert "WAL replay" in found.message
+    assert "WAL replay" in found.detail
     assert "15.20" in found.remedy
 
     settings.PGBR_PG_BIN.append(str(fake(tmp_path / "new", "15.20")))
@@ -136,7 +136,7 @@ def test_only_enabled_pitr_sources_of_an_affected_version_are_reported(user: Use
     (found,) = bugs.check_pitr_sources()
 
     assert found.title == "known bugs of the server 'old'"
-    assert found.message.startswith("In PostgreSQL 17.11, a base backup")
+    assert found.detail.startswith("In PostgreSQL 17.11, a base backup")
     assert "17.12" in found.remedy
 
 
@@ -158,6 +158,6 @@ def test_doctor_warns_once_per_installation_and_recognizes_a_standby(
     assert "known bugs of the client tools 17" in titles
     assert "known bugs of the server 'main'" in titles
     assert sum("the server at" in title for title in titles) == 2
-    (standby,) = [one for one in found if "standby" in one.message]
+    (standby,) = [one for one in found if "standby" in one.detail]
     assert standby.title.endswith(f":{pair.standby.port}")
     assert "from the primary" in standby.remedy

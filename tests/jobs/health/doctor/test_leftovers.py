@@ -47,7 +47,7 @@ def leftover_findings() -> list[Finding]:
 def test_doctor_reports_ok_for_a_deletion_that_has_failed_only_once(nas: Storage) -> None:
     stuck(nas, attempts=1)
 
-    assert [(each.subject, each.level) for each in leftover_findings()] == [("deletions", Level.OK)]
+    assert [(each.title, each.level) for each in leftover_findings()] == [("deletions", Level.OK)]
 
 
 @pytest.mark.parametrize(
@@ -60,9 +60,9 @@ def test_doctor_reports_repeatedly_failing_deletions_and_suggests_abandoning_the
 
     (found,) = leftover_findings()
 
-    assert (found.subject, found.level) == ("deletions in 'old nas'", level)
-    assert f"1 copies and 0 uploads cannot be deleted after up to {attempts} attempts" in found.message
-    assert "the disk is on fire" in found.message
+    assert (found.title, found.level) == ("deletions in 'old nas'", level)
+    assert f"1 copies and 0 uploads cannot be deleted after up to {attempts} attempts" in found.detail
+    assert "the disk is on fire" in found.detail
     assert "storage abandon-deletions 'old nas'" in found.remedy
 
 
@@ -72,7 +72,7 @@ def test_doctor_reports_expired_uploads_that_have_not_been_deleted(nas: Storage,
         user=user, name="x", storage=nas, storage_key="u", state="deleting", keep_until=late
     )
 
-    assert "1 uploads" in leftover_findings()[0].message
+    assert "1 uploads" in leftover_findings()[0].detail
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def missing(nas: Storage, tmp_path: Path) -> BackupCopy:
 def test_a_missing_copy_is_reported_after_every_scan(nas: Storage, missing: BackupCopy) -> None:
     report = sweep_storage(nas)
 
-    assert leftover_findings()[-1].subject == "copies in 'old nas'"
+    assert leftover_findings()[-1].title == "copies in 'old nas'"
     assert [each["backup"] for each in report.lost.first] == [str(missing.backup_id)]
 
 
@@ -99,7 +99,7 @@ def test_doctor_stops_reporting_a_missing_copy_once_its_file_is_back(
     (tmp_path / "moved").rename(Path(nas.folder, missing.storage_key))
     recheck_missing(nas, store_for(nas), SweepReport())
 
-    assert [found.subject for found in leftover_findings()] == ["deletions"]
+    assert [found.title for found in leftover_findings()] == ["deletions"]
 
 
 def test_doctor_stops_reporting_a_missing_copy_once_its_backup_is_deleted(
@@ -107,14 +107,14 @@ def test_doctor_stops_reporting_a_missing_copy_once_its_backup_is_deleted(
 ) -> None:
     assert delete_permanently(missing.backup, by=user)
 
-    assert [found.subject for found in leftover_findings()] == ["deletions"]
+    assert [found.title for found in leftover_findings()] == ["deletions"]
 
 
 def test_doctor_fails_when_a_backup_copy_is_missing(missing: BackupCopy) -> None:
     found = leftover_findings()[-1]
 
-    assert (found.subject, found.level) == ("copies in 'old nas'", Level.FAILED)
-    assert "1 missing copy" in found.message
+    assert (found.title, found.level) == ("copies in 'old nas'", Level.FAILED)
+    assert "1 missing copy" in found.detail
     assert "mount or restore" in found.remedy
 
 
@@ -126,5 +126,5 @@ def test_doctor_warns_of_a_temporary_database_left_by_a_failed_restore(user: Use
 
     found = leftover_findings()[-1]
 
-    assert (found.subject, found.level) == ("temporary database 'shop_pgbr_1'", Level.WARNING)
+    assert (found.title, found.level) == ("temporary database 'shop_pgbr_1'", Level.WARNING)
     assert "manually" in found.remedy

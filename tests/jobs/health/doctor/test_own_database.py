@@ -30,7 +30,7 @@ pytestmark = pytest.mark.django_db
 
 
 def of(subject: str, findings: Iterable[Finding]) -> Finding:
-    return next(each for each in findings if each.subject == subject and each.level is not Level.OK)
+    return next(each for each in findings if each.title == subject and each.level is not Level.OK)
 
 
 def test_doctor_fails_if_the_metadata_database_is_read_only() -> None:
@@ -39,7 +39,7 @@ def test_doctor_fails_if_the_metadata_database_is_read_only() -> None:
 
     found = of("database", instance.check_database())
 
-    assert (found.level, found.message) == (Level.FAILED, "The metadata database is read-only.")
+    assert (found.level, found.detail) == (Level.FAILED, "The metadata database is read-only.")
     assert "default_transaction_read_only" in found.remedy
 
 
@@ -48,7 +48,7 @@ def test_doctor_fails_if_the_metadata_schema_is_newer_than_the_code() -> None:
 
     found = of("migrations", instance.check_database())
 
-    assert (found.level, "jobs.0999_of_tomorrow" in found.message) == (Level.FAILED, True)
+    assert (found.level, "jobs.0999_of_tomorrow" in found.detail) == (Level.FAILED, True)
     assert "Upgrade pgbr" in found.remedy
 
 
@@ -87,16 +87,16 @@ def test_doctor_reports_a_check_that_raises_and_still_runs_the_others(
 
     monkeypatch.setattr(connectivity, "check_servers", out_of_room)
     monkeypatch.setattr(keys, "check_keys", defect)
-    found = {each.subject: each for each in run.run_checks()}
-    assert "No space left" in found["databases"].message
-    assert "ZeroDivisionError: oh" in found["keys"].message
+    found = {each.title: each for each in run.run_checks()}
+    assert "No space left" in found["databases"].detail
+    assert "ZeroDivisionError: oh" in found["keys"].detail
     assert found["upkeep"].level is Level.WARNING
 
 
 def test_doctor_reports_an_empty_encryption_key_as_a_configuration_problem(settings: Settings) -> None:
     settings.ENCRYPTION_KEYS = []
     assert list(keys.check_keys()) == []
-    assert of("configuration", instance.check_configuration()).message.startswith("ENCRYPTION_KEY")
+    assert of("configuration", instance.check_configuration()).detail.startswith("ENCRYPTION_KEY")
 
 
 def test_doctor_counts_and_names_stored_secrets_that_cannot_be_decrypted(
@@ -108,14 +108,14 @@ def test_doctor_counts_and_names_stored_secrets_that_cannot_be_decrypted(
 
     found = of("keys", keys.check_keys())
 
-    assert found.message.startswith("6 of 7 stored secrets cannot be decrypted: the URL of database 'db0'")
-    assert "and 1 more" in found.message
+    assert found.detail.startswith("6 of 7 stored secrets cannot be decrypted: the URL of database 'db0'")
+    assert "and 1 more" in found.detail
     assert f"{settings.PGBR_HOME}/keys/encryption" in found.remedy
 
 
 def test_doctor_does_not_take_the_key_of_a_repair_for_a_migration(db) -> None:
     CloneRepair.objects.create(sealed_key="gAAAA")
-    assert "key or rows of a repair" in of("keys", keys.check_keys()).message
+    assert "key or rows of a repair" in of("keys", keys.check_keys()).detail
 
 
 def test_doctor_warns_of_low_open_file_and_process_limits(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -125,8 +125,8 @@ def test_doctor_warns_of_low_open_file_and_process_limits(monkeypatch: pytest.Mo
     found = host.check_limits()
 
     assert found.level is Level.WARNING
-    assert "limit is 64" in found.message
-    assert "50 processes" in found.message
+    assert "limit is 64" in found.detail
+    assert "50 processes" in found.detail
     assert "ulimit -n" in found.remedy
     assert "ulimit -u" in found.remedy
 
@@ -141,11 +141,11 @@ def test_doctor_reports_low_disk_space_for_temporary_backup_and_embedded_data(
     usage = shutil.disk_usage(tmp_path)._replace(free=free)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
 
-    found = {each.subject: each.level for each in host.check_machine([])}
+    found = {each.title: each.level for each in host.check_machine([])}
 
     assert [found[name] for name in ("scratch folder", "backup folder", "embedded data")] == [level] * 3
     default_storage()
-    assert {each.subject: each.level for each in connectivity.check_storages()}[
+    assert {each.title: each.level for each in connectivity.check_storages()}[
         "storage 'local folder'"
     ] is level
 
@@ -164,7 +164,7 @@ def test_doctor_warns_if_the_backup_role_cannot_read_every_table(make_database: 
     finally:
         server.drop_database("doctor_lacks")
 
-    assert (found.level, "SELECT on table public.private_things" in found.message) == (Level.WARNING, True)
+    assert (found.level, "SELECT on table public.private_things" in found.detail) == (Level.WARNING, True)
     assert "pg_read_all_data" in found.remedy
 
 
@@ -173,7 +173,7 @@ def test_doctor_counts_an_encrypted_client_key_among_the_decryptable_secrets(mak
 
     (found,) = keys.check_keys()
 
-    assert "all 2 stored" in found.message
+    assert "all 2 stored" in found.detail
 
 
 def test_doctor_database_check_reports_an_unusable_temporary_directory(
@@ -185,4 +185,4 @@ def test_doctor_database_check_reports_an_unusable_temporary_directory(
 
     (found,) = connectivity.check_servers([])
 
-    assert (found.subject, "temporary directory" in found.message) == ("database 'one'", True)
+    assert (found.title, "temporary directory" in found.detail) == ("database 'one'", True)

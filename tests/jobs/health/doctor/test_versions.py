@@ -30,7 +30,7 @@ def clients(*versions: tuple[int, int]) -> list[Toolset]:
 def test_doctor_warns_only_of_client_tools_in_use_that_lack_security_fixes() -> None:
     (found,) = host.check_security_fixes(clients((16, 1), (17, 1), (17, host.FIXED_IN[17]), (99, 0)))
     assert found.level is Level.WARNING
-    assert found.message.endswith(f": client tools 16.1 (fixed in 16.{host.FIXED_IN[16]}).")
+    assert found.detail.endswith(f": client tools 16.1 (fixed in 16.{host.FIXED_IN[16]}).")
 
 
 def test_doctor_warns_of_outdated_drill_server_binaries_until_newer_ones_exist(
@@ -38,7 +38,7 @@ def test_doctor_warns_of_outdated_drill_server_binaries_until_newer_ones_exist(
 ) -> None:
     fake(tmp_path / "17" / "bin", "17.1")
     (found,) = host.check_security_fixes(clients((17, 99)))
-    assert ": servers for drills 17.1 " in found.message
+    assert ": servers for drills 17.1 " in found.detail
     settings.PGBR_PG_BIN = [str(fake(tmp_path / "current", "17.99"))]
     assert [found.level for found in host.check_security_fixes([])] == [Level.OK]
 
@@ -50,8 +50,8 @@ def test_doctor_warns_if_a_drill_would_download_a_release_without_security_fixes
     monkeypatch.setattr(host, "SUPPORTED", (16, 17))
     fake(tmp_path / "17" / "bin", "17.99")
     (found,) = host.check_security_fixes([])
-    assert "Drills for 16 would download" in found.message
-    assert "17" not in found.message
+    assert "Drills for 16 would download" in found.detail
+    assert "17" not in found.detail
 
 
 @pytest.mark.django_db
@@ -61,7 +61,7 @@ def test_doctor_warns_if_the_running_embedded_server_lacks_security_fixes(
     settings.EMBEDDED_DATABASE = True
     monkeypatch.setattr(host, "FIXED_IN", dict.fromkeys(INSTALLABLE, 99))
     (found,) = host.check_security_fixes([])
-    assert ": the embedded server 1" in found.message
+    assert ": the embedded server 1" in found.detail
 
 
 def test_security_fix_table_covers_every_installable_major_version() -> None:
@@ -72,7 +72,7 @@ def test_doctor_warns_until_each_version_of_the_client_tools_has_a_server(tmp_pa
     assert host.check_server_programs([]).level is Level.WARNING
     tools = clients((16, 1), (17, 1))
     fake(tmp_path / "17" / "bin", "17.1")
-    assert "PostgreSQL 16 are not installed" in host.check_server_programs(tools).message
+    assert "PostgreSQL 16 are not installed" in host.check_server_programs(tools).detail
     fake(tmp_path / "16" / "bin", "16.1")
     assert host.check_server_programs(tools).level is Level.OK
 

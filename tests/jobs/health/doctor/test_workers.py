@@ -35,7 +35,7 @@ def alive(role: str, host: str = "far", **told: Any) -> WorkerProcess:
 
 
 def worker_finding(subject: str) -> Finding:
-    (finding,) = [each for each in workers.check_workers() if each.subject == subject]
+    (finding,) = [each for each in workers.check_workers() if each.title == subject]
     return finding
 
 
@@ -79,7 +79,7 @@ def test_doctor_reports_a_workers_code_mismatch_clock_skew_and_low_resources(
 
     found = worker_finding("worker on far (pid 1)")
 
-    assert (found.level, words in found.message, remedy in found.remedy) == (level, True, True), found
+    assert (found.level, words in found.detail, remedy in found.remedy) == (level, True, True), found
 
 
 def test_doctor_tolerates_malformed_worker_host_details() -> None:
@@ -94,7 +94,7 @@ def test_doctor_fails_if_workers_run_without_a_maintenance_process() -> None:
     assert worker_finding("upkeep").level is Level.WARNING
     alive("backup")
     found = worker_finding("upkeep")
-    assert (found.level, "No maintenance process" in found.message) == (Level.FAILED, True)
+    assert (found.level, "No maintenance process" in found.detail) == (Level.FAILED, True)
 
 
 def test_doctor_fails_if_an_active_job_has_a_stale_heartbeat(enqueue: Enqueue) -> None:
@@ -103,7 +103,7 @@ def test_doctor_fails_if_an_active_job_has_a_stale_heartbeat(enqueue: Enqueue) -
 
     found = worker_finding("jobs")
 
-    assert (found.level, "1 job stalled" in found.message, "runworker" in found.remedy) == (
+    assert (found.level, "1 job stalled" in found.detail, "runworker" in found.remedy) == (
         Level.FAILED,
         True,
         True,
@@ -113,4 +113,4 @@ def test_doctor_fails_if_an_active_job_has_a_stale_heartbeat(enqueue: Enqueue) -
 def test_doctor_reports_since_when_the_oldest_queued_job_has_waited(enqueue: Enqueue) -> None:
     enqueue(run_at=Now() - timedelta(hours=2))
 
-    assert "the oldest since 2" in worker_finding("worker (backup)").message
+    assert "the oldest since 2" in worker_finding("worker (backup)").detail

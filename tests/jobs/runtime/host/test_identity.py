@@ -52,7 +52,7 @@ def test_a_new_state_directory_inherits_the_encryption_of_the_local_folder(
     switch_host: SwitchHost, superuser
 ) -> None:
     def warned() -> list[str]:
-        return [one.subject for one in connectivity.check_storages() if one.subject.startswith("encryption")]
+        return [one.title for one in connectivity.check_storages() if one.title.startswith("encryption")]
 
     key, folders = age.generate_key(), {}
     for name in ("earlier", "encrypted"):
@@ -159,7 +159,7 @@ def test_doctor_warns_of_another_hosts_local_storage_and_advises_a_bucket(
     for name in ("alpha", "beta"):
         switch_host(name)
         finished_backup()
-    found = {finding.subject: finding for finding in connectivity.check_storages()}
+    found = {finding.title: finding for finding in connectivity.check_storages()}
     assert found["storage 'local folder'"].level is Level.WARNING
     assert "STORAGE_BUCKET" in found["storage 'local folder'"].remedy
     assert len(found) == 2

@@ -91,8 +91,7 @@ class NearbyReader:
 
     def add_to(self, changes: Changes) -> Changes:
         """Return the saved changes with the list. The revert does not need that, so a failure only warns."""
-        if changes.commit_times:  # An earlier release stored none, and then the first and last must do.
-            self._times = sorted([*self._times, *map(datetime.fromisoformat, changes.commit_times)])
+        self._times = sorted([*self._times, *map(datetime.fromisoformat, changes.commit_times)])
         try:
             nearby = self._read(self._sieve([table.oid for table in changes.tables]))
             changes = replace(
