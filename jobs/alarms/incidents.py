@@ -154,6 +154,7 @@ def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> li
     drops = _drops(servers, wanted)
     found = [*drops, *_beside_drops(_transactions(servers, wanted), drops)]
     if found:
+        _add_reloads(drops, servers)
         _mark_restored(found, servers)
         _mark_routine(found, servers)
         _mark_dismissed(found, servers)
@@ -237,6 +238,15 @@ def _drops(servers: Sequence[PitrServer], wanted: Q) -> list[Incident]:
         if point.table_name:
             incident.tables.append((point.schema_name, point.table_name))
     return list(found.values())
+
+
+def _add_reloads(drops: list[Incident], servers: Sequence[PitrServer]) -> None:
+    """Add to each truncation the rows that its transaction inserted, if it wrote enough to be stored."""
+    truncations = {each.position: each for each in drops if each.points[-1].kind == PointKind.TRUNCATE}
+    commits = [each.point.stop_lsn for each in truncations.values()]
+    for row in LargeTransaction.objects.filter(server__in=servers, commit_lsn__in=commits):
+        if incident := truncations.get((row.server_id, row.timeline, row.commit_lsn)):
+            incident.footprint.add_inserts(Transaction.from_row(row))
 
 
 def _transactions(servers: Sequence[PitrServer], wanted: Q) -> Iterator[Incident]:

@@ -19,6 +19,7 @@ from pgbr.util.text import format_names
 ROUTINE_HOURS = 3  # A change is routine if it was made in this many different hours.
 ONE_ACCIDENT = timedelta(minutes=10)  # A script or a migration does its damage in several transactions.
 NEVER_AUTOMATIC = (ChangeKind.DROP_TABLE, ChangeKind.DROP_DATABASE)
+EMPTYING = (ChangeKind.DELETE, ChangeKind.TRUNCATE)  # These are routine only with their usual inserts.
 WITH_INSERTS = " with INSERT into "  # In a rule's object, this precedes the tables that must also get rows.
 
 
@@ -67,15 +68,19 @@ class Footprint:
         found = cls((server_id, transaction.database_name), transaction.time, Counter(), details)
         if transaction.altered_tables or not transaction.is_exact:
             return found
+        found.add_inserts(transaction)
         for table in transaction.tables:
             name = name_pattern(table.schema, table.table)
-            if table.inserted:
-                found.filled[name] = table.inserted
             if table.deleted:
                 found.sizes[Change(ChangeKind.DELETE, name)] = table.deleted
             if table.updated:
                 found.sizes[Change(ChangeKind.UPDATE, name)] = table.updated
         return found
+
+    def add_inserts(self, transaction: Transaction) -> None:
+        for table in transaction.tables:
+            if table.inserted:
+                self.filled[name_pattern(table.schema, table.table)] = table.inserted
 
     @cached_property
     def hour(self) -> float:
@@ -91,13 +96,14 @@ class Footprint:
         """The inserts whose numbers must recur. A few rows in another table, such as a log, may vary."""
         found = {}
         for table, rows in self.filled.items():
-            if rows >= LARGE_ROWS or Change(ChangeKind.DELETE, table) in self.sizes:
+            was_emptied = any(Change(kind, table) in self.sizes for kind in EMPTYING)
+            if rows >= LARGE_ROWS or was_emptied:
                 found[table] = rows
         return found
 
     def rule_for(self, change: Change) -> Change:
-        """Return a change as its rule names it. A delete is routine only with the inserts that go with it."""
-        if change.kind == ChangeKind.DELETE and self.filled:
+        """Return a change as its rule names it. The name includes the tables that are filled."""
+        if change.kind in EMPTYING and self.filled:
             return Change(change.kind, change.object_name + WITH_INSERTS + format_names(self.filled))
         return change
 
@@ -106,7 +112,7 @@ class Footprint:
             smallest, largest = change.sizes_like(other.sizes[change])
             if not smallest <= size <= largest:
                 return False
-            if change.kind == ChangeKind.DELETE and not self.has_inserts_like(other.reloaded):
+            if change.kind in EMPTYING and not self.has_inserts_like(other.reloaded):
                 return False
         return bool(self.sizes)
 

@@ -1,6 +1,7 @@
 """Anomaly alerts: comparing each new backup with earlier ones, and acknowledging the result.
 
-Thresholds adapt to history. For example, a table that is emptied every week raises no alarm.
+Thresholds adapt to history. For example, a table that is emptied every week raises no alarm from the third
+time on. A change that happened only once before may have been an accident too, so it changes no threshold.
 """
 
 from __future__ import annotations
@@ -49,12 +50,14 @@ STABLE_COUNT_BACKUPS = 3
 MIN_BYTES = 1_000_000
 SHRINK_FACTOR = 0.5
 GROWTH_FACTOR = 3.0
-# A table that has ever shrunk to this fraction of its rows is no longer checked for shrinking.
+# A table that has twice shrunk to this fraction of its rows is no longer checked for shrinking.
 VOLATILE_RATIO = 0.25
 # After this many backups with an identical schema, a dropped object counts as an anomaly.
 STABLE_SCHEMA_BACKUPS = 7
 MAX_ANOMALIES = 20  # anomalies listed per backup
 BASELINE_BACKUPS = 14  # earlier backups to compare with
+# The usual changes are learned from more backups, so that daily ones show a weekly change at least twice.
+HISTORY_BACKUPS = 22
 NUMBERS = re.compile(r"\d+")
 
 log = logging.getLogger(__name__)
@@ -84,14 +87,18 @@ def compare_with_history(
     if not before:
         return []
     rows = [each.rows for each in before if each.rows is not None]
-    found = [*_size_anomalies(now, before), *_dropped_objects(before, changed)]
+    found = [*_size_anomalies(now, before), *_dropped_objects(before[-BASELINE_BACKUPS:], changed)]
     if now.rows is not None and rows:
-        found = [*_missing_tables(now.rows, rows), *_shrunken_tables(now.rows, rows), *found]
+        found = [
+            *_missing_tables(now.rows, rows[-BASELINE_BACKUPS:]),
+            *_shrunken_tables(now.rows, rows),
+            *found,
+        ]
     return first_of(found, MAX_ANOMALIES)
 
 
 def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
-    """Report tables that were in every earlier backup and are now missing, unless they were always empty.
+    """Report permanent tables that are now missing, unless they were always empty.
 
     Tables whose names differ only in digits, such as monthly partitions, may replace each other.
     """
@@ -100,13 +107,19 @@ def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
         return
     series, last_series = (Counter(map(_name_pattern, listing.named)) for listing in (now, last))
     for name in last.named:
-        steady = all(name in each.named for each in before)
-        if name in now.named or not now.would_list(name) or not steady:
+        if name in now.named or not now.would_list(name) or not _is_permanent(name, before):
             continue
         if all(_row_count(each, name) == 0 for each in before):
             continue
         if series[_name_pattern(name)] < last_series[_name_pattern(name)]:
             yield f"Table {name} is missing. It had {_row_count(last, name) or 0:,} rows."
+
+
+def _is_permanent(name: str, before: Sequence[Listing]) -> bool:
+    """Return whether a table was in the oldest backup and in most others, and went missing at most once."""
+    present = [name in each.named for each in before]
+    losses = list(pairwise(present)).count((True, False))
+    return present[0] and present.count(True) > len(present) / 2 and losses <= 1
 
 
 def _name_pattern(name: str) -> str:
@@ -121,15 +134,25 @@ def _shrunken_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
         if count is None or (last is not None and count >= last):
             continue
         counts = _recorded_row_counts(before, name)
-        stable = len(counts) >= STABLE_COUNT_BACKUPS and len(set(counts)) == 1
+        stable = len(counts) >= STABLE_COUNT_BACKUPS and len(set(counts[-BASELINE_BACKUPS:])) == 1
         min_rows = 1 if stable else MIN_ROWS
         if not counts or counts[-1] < min_rows:
             continue
         previous = counts[-1]
-        usual = min((after / max(first, 1) for first, after in pairwise(counts)), default=1.0)
-        if usual > VOLATILE_RATIO and count / previous <= min(usual, 1.0) * SHRINK_FACTOR:
+        usual, _ = _usual_ratios(counts)
+        if usual > VOLATILE_RATIO and count / previous <= usual * SHRINK_FACTOR:
             left = f"has only {count:,} rows" if count else "is empty"
             yield f"Table {name} {left}. It had {previous:,} rows."
+
+
+def _usual_ratios(values: Sequence[int]) -> tuple[float, float]:
+    """Return the deepest fall and the steepest rise from one value to the next that occurred at least twice.
+
+    Each is a ratio, such as 0.5 for a halving, and is 1 if there was no such change.
+    """
+    ratios = [after / first for first, after in pairwise(values) if first]
+    ratios = sorted([1.0, 1.0, *ratios])
+    return ratios[1], ratios[-2]
 
 
 def _recorded_row_counts(listings: Sequence[Listing], name: str) -> list[int]:
@@ -149,11 +172,11 @@ def _size_anomalies(now: BackupStats, before: Sequence[BackupStats]) -> Iterator
     Sudden growth is suspicious too, because data that someone has encrypted no longer compresses.
     """
     sizes = [each.size for each in before]
-    steps = [after / first for first, after in pairwise(sizes) if first]
+    fall, rise = _usual_ratios(sizes)
     if max(sizes[-1], now.size) < MIN_BYTES or not sizes[-1]:
         return
     step = now.size / sizes[-1]
-    if step <= min([1.0, *steps]) * SHRINK_FACTOR or step >= max([1.0, *steps]) * GROWTH_FACTOR:
+    if step <= fall * SHRINK_FACTOR or step >= rise * GROWTH_FACTOR:
         yield f"The backup is {now.size:,} bytes. The previous one was {sizes[-1]:,} bytes."
 
 
@@ -200,7 +223,7 @@ def _compare_with_earlier(earlier: Any, size: int, now: Fingerprint | None) -> l
     )
     before = [
         BackupStats(row["size"], _parse_listing(row["rows"]), str(row["schema"]))
-        for row in stats.values("size", "rows", "schema")[:BASELINE_BACKUPS]
+        for row in stats.values("size", "rows", "schema")[:HISTORY_BACKUPS]
     ]
     current = BackupStats(size, now.kinds.get(ROWS) if now else None, now.schema if now else "")
     last = None

@@ -29,7 +29,8 @@ def _counts(rows_by_table: dict[str, int]) -> str:
 class RoutineRule(ServerRow):
     """A change that a superuser marked as routine. Its sizes count rows or partitions, or are 1.
 
-    `inserts` has, for each marked delete with inserts, the rows inserted by table. Rules from 1.4.0 lack it.
+    `inserts` has, for each marked delete or truncation with inserts, the rows inserted by table. Rules from
+    1.4.0 lack it.
     """
 
     database_name = models.TextField()
@@ -56,8 +57,7 @@ class RoutineRule(ServerRow):
         change += f" in {self.database_name}"
         if self.kind in (ChangeKind.DELETE, ChangeKind.UPDATE):
             change += f", {self.min_size:,} to {self.max_size:,} rows"
-            if not self.inserts or {} in self.inserts:
-                return change
+        if self.inserts and {} not in self.inserts:
             return f"{change}, with half to twice these inserts: {' or '.join(map(_counts, self.inserts))}"
         if self.kind == ChangeKind.DROP_PARTITION:
             return f"{change}, {self.max_size:,} at a time"

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from jobs.backup.anomalies import BackupStats, compare_with_history
+from jobs.backup.anomalies import HISTORY_BACKUPS, BackupStats, compare_with_history
 from pgbr.postgres.fingerprint import Difference, Listing
 
 MB = 10**6
@@ -46,11 +46,32 @@ def test_anomaly_detection_needs_one_earlier_backup() -> None:
 
 
 def test_row_count_drop_within_a_tables_past_variation_is_no_anomaly() -> None:
-    weekly = [backup_stats({"public.sessions": rows}) for rows in (900, 950, 400, 500, 600)]
+    weekly = [backup_stats({"public.sessions": rows}) for rows in (900, 400, 950, 400, 500, 600)]
     assert compare_with_history(backup_stats({"public.sessions": 260}), weekly, []) == []
     assert len(compare_with_history(backup_stats({"public.sessions": 60}), weekly, [])) == 1
-    restless = [backup_stats({"public.queue": rows}) for rows in (900, 10, 800)]
+    restless = [backup_stats({"public.queue": rows}) for rows in (900, 10, 800, 20, 700)]
     assert compare_with_history(backup_stats({"public.queue": 0}), restless, []) == []
+
+
+@pytest.mark.parametrize("counts", [(900, 0, 900), (900, 0, 0, 0, 900), (0, 0, 900, 910), (900, 10, 900)])
+def test_table_that_was_empty_once_before_is_an_anomaly_again(counts: tuple[int, ...]) -> None:
+    before = [backup_stats({"public.orders": rows}) for rows in counts]
+    (found,) = compare_with_history(backup_stats({"public.orders": 0}), before, [])
+    assert "public.orders is empty" in found
+
+
+def test_second_loss_of_a_table_or_of_most_bytes_is_an_anomaly_but_a_third_is_not() -> None:
+    whole, damaged = backup_stats(TABLES), backup_stats(without("public.orders"), 2 * MB)
+    assert len(compare_with_history(damaged, [whole, damaged, whole], [])) == 2
+    assert compare_with_history(damaged, [whole, damaged, whole, damaged, whole], []) == []
+
+
+def test_table_that_is_emptied_every_week_is_an_anomaly_only_twice() -> None:
+    days = [backup_stats({"public.sessions": 100 * (day % 7)}) for day in range(1, 60)]
+    alerts = [
+        day for day, now in enumerate(days) if compare_with_history(now, days[:day][-HISTORY_BACKUPS:], [])
+    ]
+    assert alerts == [6, 13]
 
 
 def test_dropping_a_recently_added_table_is_no_anomaly() -> None:
@@ -105,5 +126,5 @@ def test_thirty_days_of_ordinary_growth_raise_no_anomaly_alert(seed: int) -> Non
         if chance.random() < 0.1:
             tables[f"app.feature {chance.randrange(10**6)}"] = 0
         now = backup_stats(tables, int(size), schema=str(len(tables)))
-        assert compare_with_history(now, before[-14:], []) == [], day
+        assert compare_with_history(now, before[-HISTORY_BACKUPS:], []) == [], day
         before.append(now)

@@ -176,6 +176,17 @@ def test_nightly_reload_does_not_hide_one_that_inserts_one_row(server, root):
     assert len(alarms(root)) == 1
 
 
+def test_nightly_truncation_with_a_reload_does_not_hide_one_without(server, root):
+    for night in range(3):
+        point = drop(server, "prices", night * DAY + 5, kind="truncate")
+        inserts = change(server, night * DAY + 5, "prices", inserted=800)
+        inserts.commit_lsn, inserts.lost_rows = point.stop_lsn, 0
+        inserts.save()
+    assert alarms(root) == []
+    drop(server, "prices", 1, kind="truncate")
+    assert alarms(root) == ["TRUNCATE public.prices"]
+
+
 def test_a_few_rows_in_another_table_may_vary(server, root):
     for night, logged in enumerate((12, 1, 4, 30, 2)):
         reload(server, night * DAY + 5, 800, logged)

@@ -13,6 +13,8 @@ from django.utils import timezone
 
 from jobs.alarms.incident_events import transaction_events
 from jobs.models import NotificationTarget, RecoveryPoint, RoutineRule
+from jobs.pitr.transactions.finder import TransactionFinder
+from jobs.pitr.wal.large_transactions import save_transactions
 from jobs.repair.checks.permissions import download_skipped
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
@@ -197,3 +199,39 @@ def test_only_a_superusers_new_channel_has_large_changes_preselected(db, superus
     for owner in (superuser, user):
         page = browser(owner).get(reverse("admin:jobs_notificationtarget_add")).text
         assert bool(re.search(r'value="mass_change"[^>]* checked', page)) == owner.is_superuser
+
+
+def record_large_transactions(shop):
+    """Let `shop.store` also save the large transactions, as streaming does."""
+    find_points, finder = shop.finder.points_in, TransactionFinder(shop.finder)
+
+    def find_both(index):
+        points = find_points(index)
+        save_transactions(shop.server, finder.transactions_in(index))
+        return points
+
+    shop.finder.points_in = find_both
+
+
+@pytest.mark.parametrize("rows", [0, 150])
+def test_rule_for_a_truncation_with_its_reload_does_not_cover_a_missing_or_short_reload(repairs, rows):
+    reload = "TRUNCATE prices; INSERT INTO prices SELECT generate_series(1, {})"
+    shop = repairs.start("CREATE TABLE prices AS SELECT generate_series(1, 1000) AS id")
+    root = guided(shop, "SELECT 1")
+    record_large_transactions(shop)
+    shop.commit(reload.format(1000))
+    shop.store()
+    (first,) = alarms(root)
+    marked = repairs.call("routine_changes", shop.server.name, "--mark", first, "--user", shop.user.username)
+    shop.commit(reload.format(1200))
+    shop.commit(reload.format(900))
+    shop.store()
+    assert alarms(root) == []
+
+    since = timezone.now()
+    shop.commit(reload.format(rows))
+    shop.store()
+    assert len(alarms(root)) == 1
+    (event,) = transaction_events(since, [NotificationTarget(kinds=["mass_change"])])
+    assert "TRUNCATE public.prices" in str(event)
+    assert "1,000 into public.prices" in marked.out
