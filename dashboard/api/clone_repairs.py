@@ -24,7 +24,7 @@ from schedules.clones.steps import find_clone_repair, start_dumps
 router = Router(tags=["Repairs"])
 
 
-class CloneRepairRequest(RowOptions):
+class CloneRepairRequest(RowOptions):  # type: ignore[misc]
     database: str = Field(description="The name in pgbr of the live database.")
     tables: list[str] = Field(description="Patterns of the tables to repair.")
     before_url: str = Field(

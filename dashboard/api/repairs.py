@@ -1,6 +1,6 @@
 """The operations that start repairs and their previews, and that return sample rows."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Literal
@@ -9,7 +9,7 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from ninja import Router
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, create_model
 
 from dashboard.api.errors import value_of
 from dashboard.api.requests import caller
@@ -35,59 +35,28 @@ CSV_RESPONSE = {"responses": {200: {"content": {"text/csv": {"schema": {"type": 
 ConnectionOptions: Any = options_schema("RepairConnectionOptions", REPAIR_FIELDS)
 
 
-class RowOptions(RequestBody):
-    map_columns: list[str] = Field(
-        default=[], description="Renamed columns as [TABLE.]OLD=NEW, and dropped ones as [TABLE.]OLD=."
-    )
-    columns: list[str] = Field(default=[], description="Restore only these columns' old values.")
-    where: list[str] = Field(
-        default=[],
-        description="Only the rows that had these values, as COLUMN=VALUE, or with <, > or `is null`.",
-        json_schema_extra=WRITE_ONLY,
-    )
-    where_new: list[str] = Field(
-        default=[],
-        description="Only the rows to which the mistake gave these values.",
-        json_schema_extra=WRITE_ONLY,
-    )
-    exact_values: bool = Field(
-        default=False, description="Use the values of conditions even if they look mistyped."
-    )
-    only: list[Literal["deleted", "updated", "inserted"]] = Field(
-        default=[], description="The kinds of change to revert. Default in a period: deleted and updated."
-    )
+def _choices_schema(title: str, names: Iterable[str], base: type[RequestBody]) -> Any:
+    """Return a schema with a field for each of these options of a repair."""
+    fields: dict[str, Any] = {}
+    for name in names:
+        choice = repair.OPTIONS[name]
+        if choice.is_switch:
+            fields[name] = (bool, Field(choice.is_on, description=choice.help))
+            continue
+        entry: Any = Literal[choice.values] if choice.values else str
+        description = f"{choice.help} Each entry is a {choice.metavar}."
+        extra = WRITE_ONLY if name in ("where", "where_new") else None  # They contain row values.
+        fields[name] = (list[entry], Field([], description=description, json_schema_extra=extra))
+    return create_model(title, __base__=base, **fields)
 
 
-class ApplyOptions(RowOptions, ConnectionOptions):  # type: ignore[misc]
-    keep_tables: list[str] = Field(default=[], description="Patterns of tables to leave as they are.")
-    keep_columns: list[str] = Field(
-        default=[], description="Columns, as [TABLE.]COLUMN, in which a later write is kept, and no conflict."
-    )
-    keep_bookkeeping: bool = Field(
-        default=False, description="Keep later writes to columns such as updated_at and lock_version too."
-    )
-    allow_overlaps: bool = Field(
-        default=False, description="Repair a nested set even if the application must then rebuild it."
-    )
-    discard_edits: list[str] = Field(
-        default=[], description="Columns whose edits by other transactions are lost when deleted rows return."
-    )
-    adjust_columns: list[str] = Field(
-        default=[],
-        description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back.",
-    )
-    groups: list[str] = Field(
-        default=[], description="The IDs of the only groups and parts of a preview to revert."
-    )
-    trust_keys: bool = Field(
-        default=False, description="Rows with one key are one row, even if keys may have been reused."
-    )
-    tables: list[str] = Field(
-        default=[], description="Patterns of the tables. `backup` and `at` require them."
-    )
+RowOptions: Any = _choices_schema("RowOptions", repair.CLONE_OPTIONS, RequestBody)
+ApplyOptions: Any = _choices_schema(
+    "ApplyOptions", [name for name in repair.OPTIONS if name != "skip_conflicts"], ConnectionOptions
+)
 
 
-class RepairOptions(ApplyOptions):
+class RepairOptions(ApplyOptions):  # type: ignore[misc]
     source_database: str | None = Field(
         default=None, description="With `at`, the database to read on the server."
     )
@@ -98,7 +67,7 @@ class RepairOptions(ApplyOptions):
 
 class ApplyRequest(RequestBody):
     preview: bool = Field(False, description="Change nothing, and store the counts and sample rows.")
-    skip_conflicts: bool = Field(False, description="Repair the rows without a conflict.")
+    skip_conflicts: bool = Field(False, description=repair.OPTIONS["skip_conflicts"].help)
     options: ApplyOptions = Field(default_factory=ApplyOptions)
     private_key: str | None = Field(
         None,
@@ -220,9 +189,8 @@ def _choices(body: ApplyRequest) -> repair.RepairChoices:
         keys = parse_private_keys(body.private_key or "")
     given = body.options.model_dump(exclude_unset=True, exclude={"source_database", "replay"})
     flags = {field.name: given.pop(field.name) for field in REPAIR_FIELDS if field.name in given}
-    return repair.read_repair_choices(
-        preview=body.preview, skip_conflicts=body.skip_conflicts, options=flags, keys=keys, **given
-    )
+    given |= body.model_dump(include={"skip_conflicts"}, exclude_unset=True)
+    return repair.read_repair_choices(preview=body.preview, options=flags, keys=keys, **given)
 
 
 def _check_repair(user: User, body: RepairRequest) -> Reviewed:

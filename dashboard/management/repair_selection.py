@@ -1,58 +1,55 @@
-"""The options for columns and rows that the repair commands share."""
+"""The flags of the repair commands, which follow from the declarations of a repair's options."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from argparse import BooleanOptionalAction
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from django.core.management.base import CommandParser
 
 from dashboard.management.repeated_options import CommaSeparated
-from jobs.repair.engine.model.report import KINDS
 from jobs.repair.engine.planning.policy import CHOICES
+from jobs.requests.repair import OPTIONS
 
 IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 
 
-def add_selection_options(parser: CommandParser) -> None:
-    parser.add_argument(
-        "--only",
-        action=CommaSeparated,
-        choices=KINDS,
-        help="revert only this kind of change (repeatable; default in a period: deleted and updated)",
-    )
-    for flag, metavar, text in (
-        ("--column", "[TABLE.]COLUMN", "restore only this column's old values"),
-        ("--where", "COLUMN=VALUE", "only the rows that had this value; also <, > and 'COLUMN is null'"),
-        ("--where-new", "COLUMN=VALUE", "only the rows to which the mistake gave this value"),
-        ("--map-column", "[TABLE.]OLD=NEW", "this column was renamed since; omit NEW if it was dropped"),
-    ):
-        parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
-    parser.add_argument(
-        "--exact-values", action="store_true", help="use the values of conditions even if they look mistyped"
-    )
+def add_repair_options(parser: CommandParser, names: Iterable[str]) -> None:
+    """Add the flags of these options. One that is not given has the value None."""
+    for name in names:
+        choice = OPTIONS[name]
+        settings: dict[str, Any] = {"help": f"{choice.help} Repeatable.", "metavar": choice.metavar}
+        if choice.is_switch:
+            settings = {
+                "help": choice.help,
+                "action": BooleanOptionalAction if choice.is_on else "store_true",
+            }
+        elif choice.values:
+            settings |= {"action": CommaSeparated, "choices": choice.values, "metavar": None}
+        elif name == "groups":
+            settings["action"] = CommaSeparated
+        elif name == "tables":
+            settings |= {"action": "extend", "nargs": "+"}
+        else:
+            settings["action"] = "append"
+        parser.add_argument(f"--{choice.flag}", dest=name, default=None, **settings)
 
 
-def given_selection(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the selection as arguments of `read_repair_choices`. `--map-column` belongs to the policy."""
-    return {
-        "columns": options["column"] or (),
-        "where": options["where"] or (),
-        "where_new": options["where_new"] or (),
-        "only": options["only"] or (),
-        "exact_values": options["exact_values"],
-    }
+def given_repair_options(options: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
+    """Return those of these options that were given, as arguments of `read_repair_choices`."""
+    return {name: options[name] for name in names if options[name] is not None}
 
 
 def policy_options(repair: Mapping[str, Any]) -> Iterator[str]:
     """Yield the options that repeat a job's choices about conflicts and kept tables in another preview."""
     for name, choice in CHOICES.items():
-        if name == "groups" or not repair.get(name):
-            continue
+        value = repair.get(name)
         if choice.is_switch:
-            yield f"--{choice.flag}"
-        else:
-            yield from (f"--{choice.flag}={value}" for value in repair[name])
+            if bool(value) != choice.is_on:
+                yield f"--{choice.flag}" if value else f"--no-{choice.flag}"
+        elif value and name != "groups":
+            yield from (f"--{choice.flag}={entry}" for entry in value)
 
 
 def transaction_options(ids: Sequence[str]) -> Iterator[str]:

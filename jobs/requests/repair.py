@@ -27,7 +27,7 @@ from jobs.repair.engine.tables.column_names import QUALIFIED
 from jobs.repair.orders.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.orders.source import OldState, Source, State, Transactions
 from jobs.repair.previews import stored
-from jobs.repair.selections.selection import FLAGS, Condition, RepairSelection, parse_where
+from jobs.repair.selections.selection import FLAGS, SELECTION, Condition, RepairSelection, parse_where
 from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup
 from jobs.restore.target_server.names import MAX_NAME_BYTES
@@ -37,16 +37,18 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, join_names
 
 MAX_TRANSACTIONS = 10_000
-ALL_FLAGS = FLAGS | {name: choice.flag for name, choice in CHOICES.items()}
+OPTIONS = SELECTION | CHOICES
+# A repair from clones takes these besides its tables.
+CLONE_OPTIONS = ("only", "columns", "where", "where_new", "map_columns", "exact_values")
 
 
 @dataclass(frozen=True)
 class RepairChoices:
-    """The validated choices that all repairs share. `flags` has only the options that were given."""
+    """The validated choices that all repairs share. `policy` and `flags` have only the given options."""
 
     mode: str
     selection: RepairSelection
-    policy: Policy
+    policy: Mapping[str, Any]
     flags: Mapping[str, Any]
     keys: Sequence[str] = field(repr=False)
 
@@ -62,7 +64,7 @@ def read_repair_choices(
     exact_values: bool = False,
     options: Mapping[str, Any] | None = None,
     keys: Sequence[str] = (),
-    **policy: bool | Sequence[str] | None,
+    **policy: bool | Sequence[str],
 ) -> RepairChoices:
     """Validate a repair's choices without contacting a server. Raises `InvalidValue` or `InvalidFlags`.
 
@@ -84,7 +86,7 @@ def read_repair_choices(
         if not CHOICES[name].is_switch and isinstance(value, Sequence):
             _names(name, value)
     mode = PREVIEW if preview else REPAIR
-    return RepairChoices(mode, selection, Policy.from_dict(policy), options or {}, keys)
+    return RepairChoices(mode, selection, policy, options or {}, keys)
 
 
 def build_backup_repair(backup: BackupJob, into: Database, choices: RepairChoices) -> RepairOrder:
@@ -201,8 +203,8 @@ def build_apply(
 ) -> RepairOrder:
     """Return the order that uses the stored rows of a preview, or of a repair that conflicts stopped.
 
-    The selection narrows that of the job. Unless it `replaces_policy`, the policy is added to the job's, and
-    replaces only its groups. Raises `ServiceError`.
+    The selection narrows that of the job. Unless it `replaces_policy`, the policy is merged into the job's,
+    so no default changes what was previewed. Raises `ServiceError`.
     """
     require_job_rights(row, by)
     report = recorded_report(row.repair)
@@ -214,11 +216,11 @@ def build_apply(
             "than a day. Start another preview."
         )
     order = recorded_order(row, stored.load_filter(row))
-    earlier, added = order.policy, choices.policy
+    earlier, added = order.policy, Policy.from_dict(choices.policy)
     known = {group.id for group in (*report.groups, *report.parts)}
     if unknown := set(added.groups) - known - set(earlier.groups):
         raise InvalidValue("groups", f"`--group` names no group of job {row.id}: {format_names(unknown)}.")
-    policy = added if replaces_policy else earlier.merged(added)
+    policy = added if replaces_policy else earlier.merged(choices.policy)
     order = replace(
         order,
         mode=choices.mode,
@@ -261,7 +263,8 @@ def build_with_transactions(row: RestoreJob, ids: str, keys: Sequence[str] = (),
     source = order.source
     if not isinstance(source, Transactions):
         raise ServiceError(f"Job {row.id} does not revert transactions.")
-    choices = RepairChoices(PREVIEW, RepairSelection(()), replace(order.policy, groups=()), order.flags, keys)
+    policy = replace(order.policy, groups=()).as_dict()
+    choices = RepairChoices(PREVIEW, RepairSelection(()), policy, order.flags, keys)
     larger = build_revert(source.server, order.database, choices, [*map(str, source.ids), ids], by=by)
     return replace(larger, origin=stored.load_origin(row))
 
@@ -286,8 +289,9 @@ def _known_counts(
 
 def _order(into: Database, choices: RepairChoices, source: Source) -> RepairOrder:
     name, source = conninfo_for(into).dbname, rules.with_implied_end(source, choices.selection)
+    policy = Policy.for_new_repair(choices.policy)
     return RepairOrder(
-        into, choices.mode, name, source, choices.selection, choices.policy, choices.flags, choices.keys
+        into, choices.mode, name, source, choices.selection, policy, choices.flags, choices.keys
     )
 
 
@@ -317,7 +321,7 @@ def _conditions(name: str, given: Sequence[str]) -> tuple[Condition, ...]:
 
 def _names(name: str, given: Sequence[str]) -> tuple[str, ...]:
     """Return the table patterns or column names of the field `name`, without duplicates."""
-    flag = f"--{ALL_FLAGS[name]}"
+    flag = f"--{OPTIONS[name].flag}"
     if len(given) > MAX_LIST_ITEMS:
         raise InvalidValue(name, f"`{flag}` accepts at most {MAX_LIST_ITEMS} entries.")
     for text in given:

@@ -12,11 +12,12 @@ from django.core.management.base import CommandError, CommandParser
 from dashboard.management.arguments import read_file, read_keys, read_url, to_url
 from dashboard.management.base import Refused
 from dashboard.management.repair_rows import RowsCommand
-from dashboard.management.repair_selection import add_selection_options, given_selection
+from dashboard.management.repair_selection import add_repair_options, given_repair_options
 from dashboard.management.secret_input import MAX_BYTES
 from dashboard.management.text import printable
 from jobs import services
 from jobs.models import CloneRepair
+from jobs.requests.repair import CLONE_OPTIONS
 from pgbr.crypto.age import parse_private_keys
 from pgbr.invocation import command
 from schedules.clones.check import BILLING, check_clones
@@ -31,7 +32,7 @@ class Command(RowsCommand):
         parser.add_argument(
             "--table", action="extend", nargs="+", required=True, metavar="PATTERN", help="tables to repair"
         )
-        add_selection_options(parser)
+        add_repair_options(parser, CLONE_OPTIONS)
         parser.add_argument(
             "--two-clones",
             action="store_true",
@@ -64,7 +65,7 @@ class Command(RowsCommand):
             is_order_confirmed=options["confirm_order"],
             keys=keys,
             ca_certificate=ca_certificate,
-            choices=given_selection(options) | {"map_columns": options["map_column"] or ()},
+            choices=given_repair_options(options, CLONE_OPTIONS),
             by=user,
         )
         request = start_dumps(order, by=user)

@@ -23,8 +23,7 @@ from dashboard.management.arguments import (
 from dashboard.management.base import Refused, account_options, add_yes_option
 from dashboard.management.ids import resolve_id
 from dashboard.management.repair_rows import RowsCommand
-from dashboard.management.repair_selection import add_selection_options, given_selection
-from dashboard.management.repeated_options import CommaSeparated
+from dashboard.management.repair_selection import add_repair_options, given_repair_options
 from dashboard.management.text import printable
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
@@ -35,7 +34,6 @@ from jobs.models.history import PREVIEW, REPAIR, Status
 from jobs.pitr.recovery.latest import is_latest
 from jobs.pitr.servers import find_server
 from jobs.repair.checks.permissions import find_repair
-from jobs.repair.engine.planning.policy import CHOICES
 from jobs.repair.orders.order import REPAIR_FIELDS, RepairOrder
 from jobs.requests import repair
 from jobs.requests.approval import NotConfirmed, check_order
@@ -66,7 +64,7 @@ class Command(RowsCommand):
         source.add_argument(
             "--at",
             metavar="TIME",
-            help='take rows from this time, such as "14:30" or "2 hours ago" (default time zone: UTC)',
+            help='take rows from this time, such as "14:30 UTC" or "2 hours ago"',
         )
         source.add_argument(
             "--before", metavar="POINT", help="take rows from just before this (see `pitr points`)"
@@ -77,50 +75,8 @@ class Command(RowsCommand):
             metavar="TIME_OR_BACKUP",
             help="revert only what changed up to this time, backup or now, and keep later writes",
         )
-        parser.add_argument(
-            "--table",
-            action="extend",
-            nargs="+",
-            metavar="PATTERN",
-            help="only these tables (required with --from, --at and --before)",
-        )
-        add_selection_options(parser)
-        parser.add_argument(
-            "--group",
-            action=CommaSeparated,
-            metavar="ID",
-            help="revert only this group of a preview (repeatable)",
-        )
-        for flag, metavar, text in (
-            ("--keep-table", "PATTERN", "leave this table as it is, such as an audit log"),
-            (
-                "--keep-column",
-                "[TABLE.]COLUMN",
-                "keep only later writes to this column, and still revert it elsewhere",
-            ),
-            ("--discard-edit", "COLUMN", "bring deleted rows back although this column's last edit is lost"),
-            ("--adjust-column", "[TABLE.]COLUMN", "take the mistake's difference back from this counter"),
-        ):
-            parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
+        add_repair_options(parser, repair.OPTIONS)
         parser.add_argument("--preview", action="store_true", help="change nothing, and show counts and rows")
-        parser.add_argument(
-            "--skip-conflicts", action="store_true", help="repair the rows without a conflict"
-        )
-        parser.add_argument(
-            "--keep-bookkeeping",
-            action="store_true",
-            help="keep later writes to columns such as updated_at and lock_version, as the dashboard does",
-        )
-        parser.add_argument(
-            "--allow-overlaps",
-            action="store_true",
-            help="repair a nested set even if the application must then rebuild the tree",
-        )
-        parser.add_argument(
-            "--trust-keys",
-            action="store_true",
-            help="treat rows with the same key as the same row, even if keys may have been reused",
-        )
         parser.add_argument(
             "--replay",
             action="store_true",
@@ -145,11 +101,9 @@ class Command(RowsCommand):
         user = self.acting_user(options)
         choices = repair.read_repair_choices(
             preview=options["preview"],
-            tables=options["table"] or (),
-            **given_selection(options),
             options=given_options(REPAIR_FIELDS, options),
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
-            **{name: options[choice.flag.replace("-", "_")] for name, choice in CHOICES.items()},
+            **given_repair_options(options, repair.OPTIONS),
         )
         order = self._build(choices, user, options)
         if order.mode == REPAIR and options["yes"]:

@@ -8,7 +8,7 @@ from typing import Any
 
 from django.http import QueryDict
 
-from dashboard.pages.repair.forms import ADJUST_HELP, BOOKKEEPING, DISCARD_HELP, POLICY_HELP
+from dashboard.pages.repair.forms import BOOKKEEPING
 from dashboard.pages.repair.questions import (
     LEAVE,
     RESTORE,
@@ -19,7 +19,6 @@ from dashboard.pages.repair.questions import (
     is_question,
     questions_of,
 )
-from dashboard.pages.repair.undo_page import KEEP_COLUMNS_HELP
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
@@ -41,11 +40,6 @@ RESTORE_INSTEAD = (
 )
 # These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
 REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
-REMEDY_HELP = POLICY_HELP | {
-    "keep_columns": KEEP_COLUMNS_HELP,
-    "adjust_columns": ADJUST_HELP,
-    "discard_edits": DISCARD_HELP,
-}
 REMEDY_LABELS = {
     "keep_columns": "Keep the later values of",
     "adjust_columns": "Adjust",
@@ -261,7 +255,7 @@ class Decision:
         if not CHOICES[name].is_switch:
             label = f"{REMEDY_LABELS.get(name, f'{label}:')} {value}"
         is_ticked, is_shown = (name, value) in self._remedies, (name, value) in self._shown_remedies
-        return Box(name, value, label, is_ticked, is_shown, REMEDY_HELP.get(name, ""))
+        return Box(name, value, label, is_ticked, is_shown, CHOICES[name].help)
 
 
 def _offered_parts(report: RepairReport, policy: Policy) -> list[Group]:

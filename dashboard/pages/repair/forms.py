@@ -15,24 +15,21 @@ from dashboard.pages.common.base import current_user
 from dashboard.pages.common.option_labels import REPAIR_LABELS
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.pages.pitr.time_form import PointInTimeForm
-from dashboard.pages.repair.undo_page import KEEP_COLUMNS_HELP
 from dashboard.pages.restore.forms import DatabaseChoice, RestoreOptionsForm
 from dashboard.pages.restore.source import SourceDisplay
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint
 from jobs.pitr.recovery.latest import resolve_time
-from jobs.repair.engine.model.report import KINDS
-from jobs.repair.engine.planning.policy import CHOICES
-from jobs.repair.engine.planning.trees import REBUILD
-from jobs.repair.orders.order import RepairOrder
+from jobs.repair.engine.planning.policy import CHOICES, Choice
+from jobs.repair.orders.order import REPAIR_FIELDS, RepairOrder
 from jobs.repair.orders.source import NOW, State
-from jobs.repair.selections.selection import FLAGS
+from jobs.repair.selections.selection import SELECTION
 from jobs.requests import repair as orders
 from schedules.cron.zones import get_zone
 
 BACKUP, TIME, POINT, TRANSACTION = "backup", "time", "point", "transaction"
-SELECTION_FIELDS = {"only", "tables", "columns", "where", "where_new", "exact_values"}
+SELECTION_FIELDS = set(SELECTION)
 ROW_FIELDS = {"until", "until_at", *SELECTION_FIELDS}
 # The fields that only some kinds of source have.
 SOURCE_FIELDS = {
@@ -43,35 +40,8 @@ SOURCE_FIELDS = {
 }
 # The choices that have a field of their name. Groups are selected on the preview's page.
 POLICY_FIELDS = [name for name in CHOICES if name != "groups"]
-BOOKKEEPING = "keep_bookkeeping"  # Unlike in commands, this choice is on by default.
+BOOKKEEPING = "keep_bookkeeping"
 ADVANCED = {"only", "where_new", "exact_values", *POLICY_FIELDS} - {BOOKKEEPING}
-ADJUST_HELP = (
-    "Adjusting takes only the mistake's difference back from the current number. That is right for a total "
-    "that later writes added to. It is wrong for a price that was set on purpose, and if the total is "
-    "recounted."
-)
-DISCARD_HELP = "Deleted rows come back with the value that they had before the first selected transaction."
-POLICY_HELP = {
-    "keep_tables": "Tables that are not changed, such as an audit log. One name or pattern per line.",
-    "keep_columns": f"One COLUMN or TABLE.COLUMN per line. {KEEP_COLUMNS_HELP}",
-    "discard_edits": f"One column per line, as a preview of several transactions names them. {DISCARD_HELP}",
-    "adjust_columns": f"One COLUMN or TABLE.COLUMN per line, for transactions or a period. {ADJUST_HELP}",
-    "map_columns": "One OLD=NEW per line for a renamed column, or OLD= for a dropped one.",
-    "skip_conflicts": "Change only the rows without a conflict. You can also select this after the preview.",
-    BOOKKEEPING: "Later writes to columns such as updated_at and lock_version are kept, and are no conflict.",
-    "allow_overlaps": f"The rows come back, and later numbers of a nested set are kept. {REBUILD}",
-    "trust_keys": "If a key was in fact reused, its new row gets the old row's children and values.",
-}
-TRANSACTION_HELP = {
-    "tables": "Optional. One name or pattern per line, to revert only the changes of these tables.",
-    "columns": "Optional. One COLUMN or TABLE.COLUMN per line, to revert only the updates of these.",
-    "only": "Default: all kinds. Reverting an insert deletes the row.",
-}
-OPTION_HELP = {
-    "role": "Change the rows as this role (SET ROLE). It must own the tables.",
-    "lock_timeout": "Seconds to wait for each table's lock. 0: no limit.",
-    "keep_days": "Number of days for which the repair can be undone. 0: no time limit.",
-}
 
 
 @dataclass(frozen=True)
@@ -102,32 +72,29 @@ class Sources:
 class LinesField(forms.CharField):
     """A list with one entry per line. Spaces around an entry are kept only without `strip`."""
 
-    def __init__(self, option: str, help_text: str, *, required: bool = False, strip: bool = True) -> None:
-        widget = forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2})
-        label = REPAIR_LABELS[option]
-        super().__init__(label=label, help_text=help_text, required=required, strip=strip, widget=widget)
+    widget = forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2})
 
     def clean(self, value: Any) -> list[str]:
         lines = super().clean(value).replace("\r", "").split("\n")
         return [line.strip() if self.strip else line for line in lines if line.strip()]
 
 
-def _policy_field(name: str) -> forms.Field:
-    choice, help_text = CHOICES[name], POLICY_HELP.get(name, "")
+def _option_field(choice: Choice) -> forms.Field:
+    shared: dict[str, Any] = {"label": choice.label, "help_text": choice.help, "required": False}
     if choice.is_switch:
-        return forms.BooleanField(
-            label=choice.label, required=False, help_text=help_text, initial=name == BOOKKEEPING
-        )
-    return LinesField(choice.flag, help_text)
+        return forms.BooleanField(initial=choice.is_on, **shared)
+    if choice.values:
+        boxes = [(kind, f"{kind.capitalize()} rows") for kind in choice.values]
+        return forms.MultipleChoiceField(choices=boxes, widget=forms.CheckboxSelectMultiple, **shared)
+    shared["help_text"] += f" One {choice.metavar} per line."
+    is_condition = choice.flag.startswith("where")  # Its spaces may be part of a value.
+    return LinesField(strip=not is_condition, **shared)
 
 
 class RepairOptionsForm(RestoreOptionsForm):
     """The options of a restore that also apply to a repair."""
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, only=frozenset(OPTION_HELP), **kwargs)
-        for name, text in OPTION_HELP.items():
-            self.fields[name].help_text = text
+    options = REPAIR_FIELDS
 
 
 class PreviewForm(PointInTimeForm):
@@ -145,7 +112,7 @@ class PreviewForm(PointInTimeForm):
         label=REPAIR_LABELS["until"],
         required=False,
         help_text="With an end, the preview lists what changed in the period, and you select what to revert. "
-        "Writes after the end are kept.",
+        "Writes after the end are kept. Without an end or a column, the missing rows are inserted.",
     )
     until_at = forms.CharField(
         label="End time",
@@ -153,35 +120,6 @@ class PreviewForm(PointInTimeForm):
         max_length=100,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="A time just after the mistake, such as “14:20” or “2026-01-31 14:20:30”.",
-    )
-    tables = LinesField("table", "One name or pattern per line, such as public.orders.", required=True)
-    columns = LinesField(
-        "column",
-        "Optional. One column per line, to restore only its old values. If you enter neither a column nor "
-        "the end of a period, the missing rows are inserted. Without a period, a dropped column is created "
-        "again.",
-    )
-    where = LinesField(
-        "where",
-        "Optional. One condition on the old rows per line, such as customer_id=42, id>9 or note is null.",
-        strip=False,
-    )
-    only = forms.MultipleChoiceField(
-        label=REPAIR_LABELS["only"],
-        required=False,
-        choices=[(kind, f"{kind.capitalize()} rows") for kind in KINDS],
-        widget=forms.CheckboxSelectMultiple,
-        help_text="For a period. Default: deleted and updated rows. Reverting an insert deletes the row.",
-    )
-    where_new = LinesField(
-        "where-new",
-        "One condition per line on the values that the mistake wrote, such as price=0.",
-        strip=False,
-    )
-    exact_values = forms.BooleanField(
-        label=REPAIR_LABELS["exact-values"],
-        required=False,
-        help_text="Otherwise, a value that no row has is refused if a similar one occurs.",
     )
     database = DatabaseChoice(
         Database.objects.none(),
@@ -197,7 +135,9 @@ class PreviewForm(PointInTimeForm):
     def __init__(self, request: HttpRequest, sources: Sources, *args: Any, **kwargs: Any) -> None:
         super().__init__(request, sources.server, *args, **kwargs)
         self.sources = sources
-        self.fields.update({name: _policy_field(name) for name in POLICY_FIELDS})
+        for name in (*SELECTION, *POLICY_FIELDS):
+            self.fields[name] = _option_field(orders.OPTIONS[name])
+        self.fields["tables"].required = not sources.transactions
         self.options = RepairOptionsForm(*args, initial=self.initial)
         database, backup = self.fields["database"], self.fields["backup"]
         assert isinstance(database, DatabaseChoice)  # noqa: S101
@@ -213,10 +153,6 @@ class PreviewForm(PointInTimeForm):
             self.later_backups[str(sources.later_backup.pk)] = sources.later_backup
         self._offer_ends()
         self._remove_unused_fields()
-        if sources.transactions:
-            self.fields["tables"].required = False
-            for name, text in TRANSACTION_HELP.items():
-                self.fields[name].help_text = text
 
     def _remove_unused_fields(self) -> None:
         """Remove the fields that no offered source has, and the choice of source if there is only one."""
@@ -287,7 +223,7 @@ class PreviewForm(PointInTimeForm):
             options=self.options.cleaned_data["given"],
             keys=values["private_key"],
             groups=self.sources.groups if values["same_groups"] else (),
-            **{name: values[name] for name in (*FLAGS, *POLICY_FIELDS) if name in values},
+            **{name: values[name] for name in (*SELECTION, *POLICY_FIELDS) if name in values},
         )
         return self._with_end(self._without_end(choices))
 

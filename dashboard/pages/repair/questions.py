@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from os.path import commonprefix
 
-from dashboard.pages.repair.forms import ADJUST_HELP
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.headline import short_name
 from jobs.repair.engine.model.report import Conflict, RepairReport, Sample
+from jobs.repair.engine.planning.policy import CHOICES
 from jobs.row_history.display import Excerpt, excerpt
 from pgbr.util.text import join_names
 
@@ -120,7 +120,8 @@ def _answers(report: RepairReport, table: str, columns: list[str]) -> Iterator[A
     counters = {name: option for name in columns if (option := counter_option(report, table, name))}
     if counters:
         remedies = [("adjust_columns", option) for option in counters.values()]
-        yield Answer("adjust", f"Adjust {join_names(counters)}", ADJUST_HELP, list(counters), remedies)
+        caution = CHOICES["adjust_columns"].help
+        yield Answer("adjust", f"Adjust {join_names(counters)}", caution, list(counters), remedies)
     if len(counters) > 1:
         for name, option in counters.items():
             yield Answer(f"adjust {name}", f"Adjust only {name}", "", [name], [("adjust_columns", option)])

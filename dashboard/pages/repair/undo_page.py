@@ -18,13 +18,9 @@ from jobs.metadata.sql import sanitize_text
 from jobs.models import RestoreJob
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
+from jobs.repair.engine.planning.policy import CHOICES
 from jobs.undo import operations
 from pgbr.util.text import pluralize
-
-KEEP_COLUMNS_HELP = (
-    "Only later writes to these columns are kept, and they are no conflict. In rows without a later write, "
-    "the column is still changed back."
-)
 
 
 class NamesField(forms.MultipleChoiceField):
@@ -40,7 +36,7 @@ class ConflictsForm(forms.Form):
     keep_columns = NamesField(
         label=REPAIR_LABELS["keep-column"],
         required=False,
-        help_text=KEEP_COLUMNS_HELP,
+        help_text=CHOICES["keep_columns"].help,
     )
     skip_conflicts = forms.BooleanField(
         label=REPAIR_LABELS["skip-conflicts"],

@@ -6,7 +6,7 @@ The keys of the `repair` column are public, because a job's JSON includes it. It
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from uuid import UUID
 
@@ -21,7 +21,15 @@ from jobs.repair.selections.selection import Filter, RepairSelection
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from pgbr.util.text import format_names, iso_time, join_names, uuid_or_none
 
-REPAIR_FIELDS = tuple(each for each in RESTORE_FIELDS if each.name in ("role", "lock_timeout", "keep_days"))
+# The options of a restore that also apply to a repair, with their help for it.
+FIELD_HELP = {
+    "role": "Change the rows as this role (SET ROLE). It must own the tables.",
+    "lock_timeout": "Seconds to wait for each table's lock. 0: no limit.",
+    "keep_days": "Number of days for which the repair can be undone. 0: no time limit.",
+}
+REPAIR_FIELDS = tuple(
+    replace(each, help=FIELD_HELP[each.name]) for each in RESTORE_FIELDS if each.name in FIELD_HELP
+)
 
 
 @dataclass(frozen=True)
@@ -39,7 +47,7 @@ class RepairOrder:
     target_name: str
     source: Source
     selection: RepairSelection = field(default_factory=lambda: RepairSelection(()))
-    policy: Policy = field(default_factory=Policy)
+    policy: Policy = field(default_factory=lambda: Policy.for_new_repair({}))
     flags: Mapping[str, Any] = field(default_factory=dict)
     keys: Sequence[str] = field(default=(), repr=False)
     preview_id: UUID | None = None

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from jobs.errors import ServiceError
+from jobs.repair.engine.model.report import KINDS
+from jobs.repair.engine.planning.policy import Choice
 
 MAX_CONDITIONS = 1000
 MAX_CONDITION_CHARS = 10_000
@@ -18,15 +20,31 @@ SQL_STRING = re.compile(r"\s*'.*'\s*", re.DOTALL)
 NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 IS_NULL, IS_NOT_NULL = "is null", "is not null"
 DEFAULT_KINDS = ("deleted", "updated")
-# The option of each field of `RepairSelection`, without the dashes.
-FLAGS = {
-    "tables": "table",
-    "columns": "column",
-    "where": "where",
-    "where_new": "where-new",
-    "only": "only",
-    "exact_values": "exact-values",
-}
+# The option of each field of `RepairSelection`.
+SELECTION = {
+    "tables": Choice(
+        "table", "Tables",
+        "The tables to repair, such as public.orders. They are optional when transactions are reverted.",
+        "PATTERN"),
+    "columns": Choice(
+        "column", "Columns",
+        "Restore only these columns' old values. Without a period, a dropped column is created again.",
+        "[TABLE.]COLUMN"),
+    "where": Choice(
+        "where", "Filter", "Only the rows that had these values, such as plan=pro, id>9 or note is null.",
+        "COLUMN=VALUE"),
+    "where_new": Choice(
+        "where-new", "Filter by new values",
+        "Only the rows to which the mistake gave these values, such as price=0.", "COLUMN=VALUE"),
+    "only": Choice(
+        "only", "Kinds of change",
+        "The kinds of change to revert. Reverting an insert deletes the row. Default: all for transactions, "
+        "and deleted and updated rows for a period.", "KIND", KINDS),
+    "exact_values": Choice(
+        "exact-values", "Use filter values exactly as typed",
+        "Accept a value that no row has, even if a similar one occurs."),
+}  # fmt: skip
+FLAGS = {name: choice.flag for name, choice in SELECTION.items()}
 
 
 @dataclass(frozen=True)

@@ -23,8 +23,8 @@ def test_only_takes_commas_and_checks_each_value(words):
 
 
 def test_group_takes_commas_and_an_empty_one_does_not_select_everything():
-    assert parsed("repair", "--apply=1", "--group=a,b", "--group=c").group == ["a", "b", "c"]
-    assert parsed("repair", "--apply=1", "--group=").group == [""]
+    assert parsed("repair", "--apply=1", "--group=a,b", "--group=c").groups == ["a", "b", "c"]
+    assert parsed("repair", "--apply=1", "--group=").groups == [""]
 
 
 @pytest.mark.parametrize(

@@ -70,8 +70,22 @@ def test_switch_can_be_turned_off_and_on_again(reader):
 
 
 @pytest.mark.slow
-def test_commands_and_the_api_stop_by_default_and_the_printed_command_does_as_the_dashboard(repairs):
+def test_command_keeps_later_values_by_default_and_apply_can_turn_that_off(repairs):
     preview = repairs.repair(f"--transaction={overwrite_and_edit(repairs)}", "--preview")
+    body = {"confirm": "shop", "options": {"keep_bookkeeping": False}}
+    assert client_for(repairs.shop.user).post(f"/repairs/{preview.id}/apply", body).status_code == 202
+    assert run_queued().status == "failed"
+    assert repairs.shop.run(ISSUE) == ["wrong 50 2 2022-01-01"]
+
+    repairs.repair(f"--apply={preview.id}", "--yes")
+    assert repairs.shop.run(ISSUE) == ["old 50 2 2022-01-01"]
+
+
+@pytest.mark.slow
+def test_apply_keeps_a_previews_choice_to_stop_and_the_printed_command_resolves_the_conflict(repairs):
+    preview = repairs.repair(
+        f"--transaction={overwrite_and_edit(repairs)}", "--preview", "--no-keep-bookkeeping"
+    )
     api = client_for(repairs.shop.user)
     assert api.post(f"/repairs/{preview.id}/apply", {"confirm": "shop"}).status_code == 202
     stopped = run_queued()

@@ -1,12 +1,12 @@
 """The user's choices about the rows that a repair leaves alone, and about counters.
 
-A choice is a switch or a list of names. Its record, its merging and its label follow from its field here.
+A choice is a switch or a list of names. Its record, flag, form field and API field follow from `CHOICES`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -14,15 +14,59 @@ if TYPE_CHECKING:
 
 
 class Choice(NamedTuple):
-    """A field of `Policy`. `flag` is its option without the dashes, and `label` its name on pages."""
+    """The declaration of an option of repairs.
+
+    `flag` is its name in commands, without the dashes, and `label` its name on pages. `metavar` is the form
+    of a list's entries, and is empty for a switch. `values` are the only entries allowed, if there are any.
+    A switch that `is_on` is on in a new repair, unless the user turns it off.
+    """
 
     flag: str
     label: str
-    is_switch: bool = False
+    help: str
+    metavar: str = ""
+    values: tuple[str, ...] = ()
+    is_on: bool = False
+
+    @property
+    def is_switch(self) -> bool:
+        return not self.metavar
 
 
-def _choice(flag: str, label: str, *, is_switch: bool = False) -> Any:
-    return field(default=False if is_switch else (), metadata={"choice": Choice(flag, label, is_switch)})
+CHOICES = {
+    "skip_conflicts": Choice("skip-conflicts", "Skip conflicts", "Change only the rows without a conflict."),
+    "trust_keys": Choice(
+        "trust-keys", "Same key, same row",
+        "Treat rows with the same key as the same row. If a key was in fact reused, its new row gets the old "
+        "row's children and values."),
+    "keep_bookkeeping": Choice(
+        "keep-bookkeeping", "Keep later bookkeeping values",
+        "Later writes to columns such as updated_at and lock_version are kept, and are no conflict.",
+        is_on=True),
+    "allow_overlaps": Choice(
+        "allow-overlaps", "Allow overlaps in trees",
+        "The rows come back, and later numbers of a nested set are kept. The application must rebuild the "
+        "tree. Until then, a node can seem to have another's children."),
+    "keep_tables": Choice(
+        "keep-table", "Tables to keep", "Tables that are not changed, such as an audit log.", "PATTERN"),
+    "keep_columns": Choice(
+        "keep-column", "Keep the later values",
+        "Only later writes to these columns are kept, and they are no conflict. In rows without a later "
+        "write, the column is still changed back.", "[TABLE.]COLUMN"),
+    "discard_edits": Choice(
+        "discard-edit", "Discard the edits",
+        "Deleted rows come back with the value that they had before the first selected transaction.",
+        "COLUMN"),
+    "adjust_columns": Choice(
+        "adjust-column", "Counters to adjust",
+        "Adjusting takes only the mistake's difference back from the current number. That is right for a "
+        "total that later writes added to. It is wrong for a price that was set on purpose, and if the total "
+        "is recounted.", "[TABLE.]COLUMN"),
+    "map_columns": Choice(
+        "map-column", "Renamed columns", "Columns that were renamed since. Omit NEW for a dropped one.",
+        "[TABLE.]OLD=NEW"),
+    "groups": Choice("group", "Groups", "Revert only these groups or parts of a preview.", "ID"),
+}  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -45,16 +89,16 @@ class Policy:
     `first_xid` is the first of the reverted transactions, if the source has any.
     """
 
-    skip_conflicts: bool = _choice("skip-conflicts", "Skip conflicts", is_switch=True)
-    trust_keys: bool = _choice("trust-keys", "Same key, same row", is_switch=True)
-    keep_bookkeeping: bool = _choice("keep-bookkeeping", "Keep later bookkeeping values", is_switch=True)
-    allow_overlaps: bool = _choice("allow-overlaps", "Allow overlaps in trees", is_switch=True)
-    keep_tables: tuple[str, ...] = _choice("keep-table", "Tables to keep")
-    keep_columns: tuple[str, ...] = _choice("keep-column", "Keep the later values")
-    discard_edits: tuple[str, ...] = _choice("discard-edit", "Discard the edits")
-    adjust_columns: tuple[str, ...] = _choice("adjust-column", "Counters to adjust")
-    map_columns: tuple[str, ...] = _choice("map-column", "Renamed columns")
-    groups: tuple[str, ...] = _choice("group", "Groups")
+    skip_conflicts: bool = False
+    trust_keys: bool = False
+    keep_bookkeeping: bool = False
+    allow_overlaps: bool = False
+    keep_tables: tuple[str, ...] = ()
+    keep_columns: tuple[str, ...] = ()
+    discard_edits: tuple[str, ...] = ()
+    adjust_columns: tuple[str, ...] = ()
+    map_columns: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
     repaired_before: Mapping[str, str] = field(default_factory=dict)
     named_tables: tuple[str, ...] = ()
     selector: Selector | None = None
@@ -63,12 +107,18 @@ class Policy:
 
     @classmethod
     def from_dict(cls, values: Mapping[str, Any]) -> Policy:
-        """Return the choices among `values`. The records of earlier releases lack some."""
+        """Return the choices among `values`. A missing one is off, as in the records of earlier releases."""
         given: dict[str, Any] = {}
         for name, choice in CHOICES.items():
             if values.get(name):
                 given[name] = True if choice.is_switch else tuple(dict.fromkeys(values[name]))
         return cls(**given)
+
+    @classmethod
+    def for_new_repair(cls, given: Mapping[str, Any]) -> Policy:
+        """Return the choices that a user has given, with the defaults for all others."""
+        defaults = {name: choice.is_on for name, choice in CHOICES.items()}
+        return cls.from_dict({**defaults, **given})
 
     def as_dict(self) -> dict[str, Any]:
         return {
@@ -76,12 +126,14 @@ class Policy:
             for name, choice in CHOICES.items()
         }
 
-    def merged(self, added: Policy) -> Policy:
-        """Return this policy together with `added`, whose groups replace these if it has any."""
+    def merged(self, given: Mapping[str, Any]) -> Policy:
+        """Return this policy with further choices. Switches and groups replace its own. Other lists grow."""
         values = self.as_dict()
-        for name, value in added.as_dict().items():
-            values[name] = (values[name] or value) if CHOICES[name].is_switch else values[name] + value
-        return replace(Policy.from_dict(values), groups=added.groups or self.groups)
-
-
-CHOICES: dict[str, Choice] = {one.name: one.metadata["choice"] for one in fields(Policy) if one.metadata}
+        for name, value in given.items():
+            if CHOICES[name].is_switch:
+                values[name] = value
+            elif name == "groups":
+                values[name] = value or self.groups
+            else:
+                values[name] += value
+        return Policy.from_dict(values)
