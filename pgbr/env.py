@@ -11,9 +11,11 @@ import ipaddress
 import os
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
+from zoneinfo import ZoneInfo
 
 import environ
 from django.core.exceptions import ImproperlyConfigured
@@ -148,6 +150,18 @@ def _parse_number(
     if not minimum <= value <= maximum:
         raise ImproperlyConfigured(f"{name}={given!r} must be between {minimum:.16g} and {maximum:.16g}.")
     return value
+
+
+def shell_time_zone() -> tzinfo:
+    """Return the time zone in which `date` shows the time: that of TZ, or else that of the host."""
+    name = os.environ.get("TZ", "/etc/localtime").removeprefix(":")
+    try:
+        if not name.startswith("/"):
+            return ZoneInfo(name)
+        with Path(name).open("rb") as file:
+            return ZoneInfo.from_file(file)
+    except (LookupError, ValueError, OSError):  # The C library also understands rules such as "EST5".
+        return datetime.now().astimezone().tzinfo or UTC
 
 
 def home() -> Path:

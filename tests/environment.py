@@ -52,6 +52,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 os.environ["PGBR_TEST_HOME"] = str(HOME)  # pytest-xdist workers share the first process's server
 os.environ["PGBR_HOME"] = str(HOME)
+os.environ["TZ"] = "UTC"  # In another zone, commands refuse a time without a zone.
 os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"  # Playwright's sync API runs a loop in this thread
 
 

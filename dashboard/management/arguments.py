@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Iterable, Mapping
-from datetime import datetime
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
@@ -160,6 +161,7 @@ def _read_logical_line() -> str:
 
 def read_time(text: str, notify: Callable[[str], object]) -> datetime:
     """Parse a typed time, and tell the user through `notify` which date it has if they gave none."""
+    require_zone(text, parse_time)
     return _announce(text, parse_time(text), notify)
 
 
@@ -169,7 +171,23 @@ def read_bound(server: PitrServer, text: str, notify: Callable[[str], object], *
 
     if is_latest(text):
         return read_moment(server, text, notify).at
+    require_zone(text, partial(parse_bound, is_end=is_end))
     return _announce(text, parse_bound(text, is_end=is_end), notify)
+
+
+def require_zone(text: str, parse: Callable[[str, tzinfo], datetime]) -> None:
+    """Raise `Refused` if a typed time or day is another moment in the shell's time zone than in UTC.
+
+    pgbr prints times in UTC and the user's clock shows the other zone, so either may be meant.
+    """
+    zone = settings.SHELL_TIME_ZONE
+    in_utc, local = parse(text, UTC), parse(text, zone)
+    if abs(local - in_utc) < timedelta(minutes=1):  # Two readings of "now" are not exactly equal.
+        return
+    raise Refused(
+        f'"{" ".join(text.split())}" has no time zone, and this shell is not in UTC. Write '
+        f'"{local.astimezone(zone).isoformat(" ")}" for your local time, or "{format_time(in_utc)}" for UTC.'
+    )
 
 
 def _announce(text: str, moment: datetime, notify: Callable[[str], object]) -> datetime:
@@ -250,7 +268,7 @@ def _argument_kwargs(field: Field, default: object) -> dict[str, Any]:
         "default": argparse.SUPPRESS,
         "help": (field.help or field.label).replace("%", "%%"),
     }
-    if field.kind == "either" or (field.kind == "switch" and default):
+    if field.kind == "either" or (field.kind == "switch" and default is not False):
         return shared | {"action": argparse.BooleanOptionalAction}
     if field.kind == "switch":
         return shared | {"action": "store_true"}

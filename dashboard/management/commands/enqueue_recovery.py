@@ -33,8 +33,8 @@ class Command(TargetCommand):
         moment.add_argument(
             "--at",
             metavar="TIME",
-            help='recover every commit up to this time, such as "14:30", "2025-03-01 14:30:05+01:00" or '
-            '"10 minutes ago" (default time zone: UTC), or "latest" for all that is stored',
+            help='recover every commit up to this time, such as "14:30 UTC", "2025-03-01 14:30:05+01:00" or '
+            '"10 minutes ago", or "latest" for all that is stored',
         )
         moment.add_argument(
             "--before", metavar="ID", help="recover to just before this point (see `pitr points`)"

@@ -52,8 +52,8 @@ class Command(UserCommand):
         parser.add_argument(
             "--as-of",
             metavar="TIME",
-            help='read a versioned bucket as it was at this time, such as "2025-03-01 14:30" (default time '
-            'zone: UTC); the storage stays read-only until you pass "off"',
+            help='read a versioned bucket as it was at this time, such as "2025-03-01 14:30 UTC"; '
+            'the storage stays read-only until you pass "off"',
         )
         super().add_arguments(parser)
 

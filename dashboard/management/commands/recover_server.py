@@ -39,7 +39,7 @@ class Command(UserCommand):
         moment.add_argument(
             "--at",
             metavar="TIME",
-            help='recover every commit up to this time (default time zone: UTC), or "latest" for all '
+            help='recover every commit up to this time, such as "14:30 UTC", or "latest" for all '
             "that is stored",
         )
         moment.add_argument(

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from django.core.management.base import CommandParser
 
+from dashboard.management.arguments import require_zone
 from dashboard.management.base import Refused, UserCommand
 from dashboard.management.text import format_seconds, format_table, format_time, printable
+from jobs.pitr.recovery.times import parse_bound
 from schedules.locks.status import Lock
 from schedules.report import export
 from schedules.report.build import build_report
@@ -31,7 +34,7 @@ class Command(UserCommand):
             help=f'the first day or a time, such as 2025-01-01 or "7 days ago" (default: {DEFAULT_DAYS} days '
             "before the end)",
         )
-        parser.add_argument("--until", metavar="TIME", help="the last day or a time, in UTC (default: now)")
+        parser.add_argument("--until", metavar="TIME", help="the last day or a time (default: now)")
         parser.add_argument("--csv", action="store_true", help="print CSV for a spreadsheet")
         parser.add_argument("--drills", action="store_true", help="list each drill instead of each database")
         super().add_arguments(parser)
@@ -40,7 +43,11 @@ class Command(UserCommand):
         if options["json"] and (options["csv"] or options["drills"]):
             raise Refused("--json prints the whole report, so it cannot be combined with --csv or --drills.")
         user = self.acting_user(options)
-        report = build_report(read_period(options["since"], options["until"]), by=user)
+        period = read_period(options["since"], options["until"])
+        for name in ("since", "until"):
+            if options[name] is not None:
+                require_zone(options[name], partial(parse_bound, is_end=name == "until"))
+        report = build_report(period, by=user)
         if options["json"]:
             self.print_json(export.as_json(report))
         elif options["csv"]:

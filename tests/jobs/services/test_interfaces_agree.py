@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,10 +24,10 @@ from tests.dashboard.pages.forms import Form
 from tests.jobs.pitr import stored
 from tests.jobs.services.interfaces import Request, as_api_request, as_command, as_form
 
-# The databases' names on the server. In pgbr, they have no prefix.
-SHOP, STAGING, BLANK, LOCKED = (f"agree_{name}" for name in ("shop", "staging", "blank", "locked"))
+# The databases' names on the server. In pgbr, they have no prefix. Parallel test processes share the server.
+PREFIX = f"agree_{os.getpid()}_"
+SHOP, STAGING, BLANK, LOCKED = (PREFIX + name for name in ("shop", "staging", "blank", "locked"))
 CONTENTS = {SHOP: DDL, STAGING: DDL, BLANK: "SELECT 1", LOCKED: DDL}
-ADVANCE = {"advance_sequences": True}  # Only the dashboard preselects it.
 UNCONFIRMED = "confirm"
 
 
@@ -54,7 +55,7 @@ def storage(**fields: Any) -> tuple[str, Request]:
 # `placeholders` supplies the values that start with "$".
 CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
     "restore replaces when confirmed": (
-        restore(options=ADVANCE, confirm=SHOP),
+        restore(confirm=SHOP),
         {"mode": "replace", "target_name": SHOP},
     ),
     "restore without confirmation": (restore(), UNCONFIRMED),
@@ -69,7 +70,7 @@ CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
         "already exists",
     ),
     "restore under a taken name with a mode": (
-        restore(target_name=STAGING, mode="replace", options=ADVANCE, confirm=STAGING),
+        restore(target_name=STAGING, mode="replace", confirm=STAGING),
         {"mode": "replace", "target_name": STAGING},
     ),
     "restore under a long name": (restore(target_name="x" * 64), "1 to 63 bytes"),
@@ -91,7 +92,7 @@ CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
     ),
     "migration into its source": (migration(target="shop", confirm=SHOP), "the same database"),
     "recovery replaces when confirmed": (
-        recovery(mode="replace", options=ADVANCE, confirm=SHOP),
+        recovery(mode="replace", confirm=SHOP),
         {"target_name": SHOP},
     ),
     "recovery without confirmation": (recovery(mode="replace"), UNCONFIRMED),
@@ -139,7 +140,7 @@ def placeholders(superuser: User, server: servers.TestServer, dump: Path, tmp_pa
     """Add the databases, a backup of shop and two histories of its server. Return values for `CASES`."""
     for name in CONTENTS:
         url = encrypt(server.url(name, servers.RESTORER))
-        add_database_row(superuser, name.removeprefix("agree_"), url, protected=name == LOCKED)
+        add_database_row(superuser, name.removeprefix(PREFIX), url, protected=name == LOCKED)
     add_database_row(superuser, "imported", "")
     shop = Database.objects.get(name="shop")
     backups = stored.folder_storage(tmp_path / "backups", "backups")
