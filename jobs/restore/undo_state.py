@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-from typing import Literal
+from datetime import UTC, datetime, timedelta
+from typing import Any, Literal
 
 from jobs.models import MigrationJob, RestoreJob
 from jobs.restore.target_server import create, names
 from jobs.restore.target_server.lock import TargetLock, find_database_name
+from pgbr.postgres.restore.flags import RestoreFlags
 
 TargetJob = RestoreJob | MigrationJob
 UndoAction = Literal["undo", "redo"]
 # The label that each action puts in the name of the database that it replaces.
 REPLACED_LABELS: dict[UndoAction, str] = {"undo": "undone", "redo": "before"}
+
+
+def restore_options(row: TargetJob) -> dict[str, Any]:
+    """Return the restore options that a job has stored. A migration stores them next to those of its dump."""
+    flags: dict[str, Any] = row.flags if isinstance(row.flags, dict) else {}
+    return flags.get("restore", {}) if isinstance(row, MigrationJob) else flags
+
+
+def restart_keep_period(row: TargetJob) -> None:
+    """Keep the data that an undo or redo has just set aside for the job's full period. The caller saves."""
+    if row.kept_until is not None:
+        days = restore_options(row).get("keep_days", RestoreFlags.keep_days)
+        row.kept_until = datetime.now(UTC) + timedelta(days=days)
 
 
 def detect_completed_swap(lock: TargetLock, row: TargetJob, action: UndoAction) -> bool:
@@ -64,7 +78,8 @@ def record_swap(row: TargetJob, kept_name: str | None, kept_oid: int | None, act
     row.kept_name, row.kept_oid, row.landed_oid = kept_name, kept_oid, row.kept_oid
     row.undone_at = datetime.now(UTC) if action == "undo" else None
     row.changing = False
-    row.save(update_fields=["kept_name", "kept_oid", "landed_oid", "undone_at", "changing"])
+    restart_keep_period(row)
+    row.save(update_fields=["kept_name", "kept_oid", "kept_until", "landed_oid", "undone_at", "changing"])
 
 
 def clear_previous(row: TargetJob) -> None:

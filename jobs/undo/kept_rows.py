@@ -20,7 +20,14 @@ from jobs.restore.tables.row_exchange import switch
 from jobs.restore.tables.transaction import Transaction, translate_server_errors
 from jobs.restore.target_server import sessions
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.undo_state import TargetJob, UndoAction, clear_previous, clear_swap_flag, set_swap_flag
+from jobs.restore.undo_state import (
+    TargetJob,
+    UndoAction,
+    clear_previous,
+    clear_swap_flag,
+    restart_keep_period,
+    set_swap_flag,
+)
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -126,10 +133,12 @@ def _sync_history(row: TargetJob, journal: Journal) -> bool:
     Return whether the two differed.
     """
     differs = journal.is_restored is (row.undone_at is not None)
-    if differs:
-        row.undone_at = None if journal.is_restored else datetime.now(UTC)
     row.changing = False
     fields = ["undone_at", "changing"]
+    if differs:
+        row.undone_at = None if journal.is_restored else datetime.now(UTC)
+        restart_keep_period(row)
+        fields.append("kept_until")
     if isinstance(row, RestoreJob) and journal.repair and journal.generation > 1:
         report = journal_report(journal)
         row.repair = (row.repair or {}) | {"undo": report.as_dict() | {"warnings": report.warnings}}

@@ -47,6 +47,7 @@ from jobs.restore.undo_state import (
     detect_completed_swap,
     reconcile_swap,
     record_swap,
+    restore_options,
     set_swap_flag,
 )
 from jobs.runtime.control import JobControl
@@ -200,7 +201,7 @@ def redo_message(row: TargetJob) -> str:
 
 
 def _new_table(row: TargetJob) -> object:
-    return row.flags.get("as_table") if isinstance(row.flags, dict) else None
+    return restore_options(row).get("as_table")
 
 
 def _reversal_message(row: RestoreJob, verb: str) -> str:
@@ -233,7 +234,9 @@ def drop_previous(row: TargetJob, *, by: User) -> str:
     _require_within_token_limit(row, by)
     _refuse_unfinished(row)
     with interactive_call(by, "Dropping the previous data") as control:
-        message = _drop_previous(row, control)
+        _require_previous_name(row)
+        with lock_job_target(row, control) as lock:
+            message = _drop_previous(lock, row, control)
     record_action(by, "drop kept", row, target=row.target_name)
     return message
 
@@ -276,10 +279,16 @@ def drop_expired() -> int:
 
 
 def expire_previous(row: TargetJob) -> None:
-    """Drop what a finished job keeps for Undo, without a user's request."""
+    """Drop the expired data that a finished job keeps for Undo, without a user's request."""
     _refuse_unfinished(row)
-    with time_limit(PER_DATABASE_SECONDS, "Dropping the previous data") as control:
-        _drop_previous(row, control)
+    with (
+        time_limit(PER_DATABASE_SECONDS, "Dropping the previous data") as control,
+        lock_job_target(row, control) as lock,
+    ):
+        # An undo or redo restarts the period. It may have run since the row was read, or not be recorded yet.
+        if not type(row).objects.filter(pk=row.pk, kept_until__lte=Now(), changing=False).exists():
+            raise Conflict(f"An undo, redo or drop of job {row.pk} came first.")
+        _drop_previous(lock, row, control)
 
 
 def iterate_fairly(**filters: object) -> Iterator[TargetJob]:
@@ -323,7 +332,7 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
             private.switch_connections, lock.maintenance_session, row.target_name, row.kept_name or ""
         )
     sequences = None
-    if isinstance(row, RestoreJob) and row.flags.get("advance_sequences"):
+    if restore_options(row).get("advance_sequences"):
         sequences = SequenceHandover(lock, advances=True)
     try:
         swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences)
@@ -338,13 +347,11 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
         _add_warnings(row, [f"{action.capitalize()}: {warning}" for warning in sequences.warnings])
 
 
-def _drop_previous(row: TargetJob, control: JobControl) -> str:
-    _require_previous_name(row)
-    with lock_job_target(row, control) as lock:
-        row.refresh_from_db(fields=["kept_name"])
-        name = _require_previous_name(row)  # The previous holder of the lock may have dropped it.
-        dropped = drop_rows(lock, row, control) if row.uses_undo_tables else _drop_database(lock, row)
-        clear_previous(row)
+def _drop_previous(lock: TargetLock, row: TargetJob, control: JobControl) -> str:
+    row.refresh_from_db(fields=["kept_name"])
+    name = _require_previous_name(row)  # The previous holder of the lock may have dropped it.
+    dropped = drop_rows(lock, row, control) if row.uses_undo_tables else _drop_database(lock, row)
+    clear_previous(row)
     if dropped:
         return f"Dropped {name}."
     message = (
