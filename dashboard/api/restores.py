@@ -30,7 +30,7 @@ from jobs.requests.approval import Blocked, Checked, NotConfirmed, check_order
 from jobs.requests.build import MAX_KEY_CHARS, Choices, build_migration, build_restore, read_choices
 from pgbr.crypto.age import parse_private_keys
 from pgbr.postgres.client.connection.user_input import is_connection_string, read_connection
-from pgbr.postgres.restore.options import MIGRATION_FIELDS, MODES, PRESETS, RESTORE_FIELDS
+from pgbr.postgres.restore.options import DEFAULT_PRESET, MIGRATION_FIELDS, MODES, PRESETS, RESTORE_FIELDS
 
 router = Router(tags=["Restores and migrations"])
 
@@ -50,7 +50,8 @@ class TargetRequest(RequestBody):
         None, description="Default: new with `target_name`, otherwise the mode that the check suggests."
     )
     preset: Literal[tuple(PRESETS)] = Field(  # type: ignore[valid-type]
-        "same", description="Defaults for `options`: the same server, another server, or a managed service."
+        DEFAULT_PRESET,
+        description="Defaults for `options`: the same server, another server, or a managed service.",
     )
     confirm: str | None = Field(
         None, description="The target's name on its server. The modes replace and existing require it."

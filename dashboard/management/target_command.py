@@ -19,7 +19,7 @@ from jobs.requests.build import Choices, read_choices
 from pgbr.crypto.age import parse_private_keys
 from pgbr.postgres.options import Field
 from pgbr.postgres.restore.flags import RestoreFlags
-from pgbr.postgres.restore.options import MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
+from pgbr.postgres.restore.options import DEFAULT_PRESET, MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
 
 GROUP_TITLES = {
     "common": "common restore options",
@@ -52,7 +52,7 @@ class TargetCommand(JobCommand):
         )
         parser.add_argument("--mode", choices=MODES, help=MODE_HELP)
         presets = "; ".join(f"{name} ({message})" for name, message in PRESET_LABELS.items())
-        parser.add_argument("--preset", choices=list(PRESETS), default="same", help=presets)
+        parser.add_argument("--preset", choices=list(PRESETS), default=DEFAULT_PRESET, help=presets)
         parser.add_argument("--check", action="store_true", help="run only the pre-flight checks")
         add_yes_option(parser)
         super().add_arguments(parser)

@@ -16,7 +16,7 @@ from jobs.access.secrets import decrypt, encrypt
 from jobs.databases.admission_rules import dump_needs, target_need
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.errors import ServiceError
-from jobs.migrate.processor import migration_dump_flags, option_problems
+from jobs.migrate.processor import NEEDS_NEW_WORKER, migration_dump_flags, option_problems
 from jobs.models import Database, MigrationJob
 from jobs.models.base import Queue
 from jobs.queue.admission import need_columns
@@ -67,6 +67,8 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     require_allowed_target(by, target, order.target_name, order.mode)
     refuse_protected(target, order.target_name)
     payload = {"mode": order.mode, "target_name": order.target_name, "flags": flags}
+    if flags["restore"].get("advance_sequences"):
+        payload["flags"] = flags | {"restore": flags["restore"] | {NEEDS_NEW_WORKER: True}}
     payload |= _endpoint_payload("source", order.source, source)
     payload |= _endpoint_payload("target", order.target, target)
     needs = dump_needs(order.source) if isinstance(order.source, Database) else []
@@ -138,7 +140,7 @@ def _validate_flags(order: MigrationOrder) -> dict[str, Any]:
     restore = RestoreFlags.from_dict(order.restore_flags)
     if problems := option_problems(restore, order.mode, staged=order.staged):
         raise InvalidFlags(problems)
-    found = {"dump": dump, "restore": restore.to_dict()}
+    found = {"dump": dump, "restore": restore.for_new_job(order.mode).to_dict()}
     return {**found, "staged": True} if order.staged else {**found}
 
 

@@ -29,6 +29,7 @@ from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.target_server.create import DatabaseProperties
 from jobs.restore.target_server.destination import DestinationSpec, save_history
 from jobs.restore.target_server.lock import TargetLock, lock_target
+from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.runtime.control import JobControl, Stopped
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
@@ -50,6 +51,9 @@ EXISTING_JOBS_MESSAGE = (
     "`--jobs`: With `--mode existing`, parallel jobs require a staged migration (`--staged`)."
 )
 MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
+# A worker of 1.5.0 would ignore `advance_sequences` in a migration. It fails a job whose payload also has
+# this unknown restore option, before it changes anything.
+NEEDS_NEW_WORKER = "needs_a_worker_of_pgbr_2"
 
 
 @dataclass(frozen=True)
@@ -170,6 +174,8 @@ def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAcc
     spec = DestinationSpec(
         loader.mode, loader.plan.via_swap, flags.keep_days, properties, owner, transfer.preflight.settings
     )
+    if loader.mode == "replace":
+        spec = replace(spec, sequences=SequenceHandover(loader.lock, advances=bool(flags.advance_sequences)))
     with report_progress(job, loader.control, transfer), ExitStack() as stack:
         with note_target_unchanged(row, loader.control):
             pipe.stage()
@@ -238,8 +244,11 @@ def _load_request(job: Job) -> MigrationRequest:
     mode, name = parse_target(payload)
     row = MigrationJob.objects.select_related("user").get(id=job.id)
     staged = flags.get("staged") is True
+    options = flags.get("restore", {})
+    if isinstance(options, dict):
+        options = {name: value for name, value in options.items() if name != NEEDS_NEW_WORKER}
     try:
-        restore = RestoreFlags.from_dict(flags.get("restore", {}))
+        restore = RestoreFlags.from_dict(options)
         dump = migration_dump_flags(flags.get("dump", {}), staged=staged)
         database, source = _resolve_endpoint(job, payload, row, "source")
         _, target = _resolve_endpoint(job, payload, row, "target")

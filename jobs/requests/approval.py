@@ -79,8 +79,8 @@ def check_order(order: Order, *, by: User) -> Checked[Order]:
     """Run the pre-flight check, which can take a minute, and set the default mode if the order has none."""
     result = _run_check(order, by)
     mode = order.mode or result.suggested_mode
-    advances = isinstance(order, RestoreOrder | RecoveryOrder) and order.flags.get("advance_sequences")
-    if advances and mode in ("new", "empty"):
+    flags = order.restore_flags if isinstance(order, MigrationOrder) else order.flags
+    if flags.get("advance_sequences") and mode in ("new", "empty"):  # The user asked for it.
         result = replace(result, findings=sort_by_severity([*result.findings, NOTHING_TO_ADVANCE]))
     return Checked(replace(order, mode=mode), result, by)
 

@@ -21,7 +21,7 @@ from jobs.services import find_database
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import mode_problems
-from pgbr.postgres.restore.options import PRESETS
+from pgbr.postgres.restore.options import DEFAULT_PRESET, PRESETS
 
 MAX_KEY_CHARS = 100_000
 
@@ -44,7 +44,7 @@ def read_choices(
     mode: str | None,
     options: Mapping[str, Any],
     *,
-    preset: str = "same",
+    preset: str = DEFAULT_PRESET,
     keys: Sequence[str] = (),
 ) -> Choices:
     """Validate a target name, a mode and restore options, without contacting a server.

@@ -73,7 +73,7 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
         "database_name": order.database.name,
         "target_name": order.target_name,
         "mode": order.mode,
-        "flags": flags.to_dict(),
+        "flags": flags.for_new_job(order.mode).to_dict(),
     } | _source_payload(order, by)
     needs = need_columns([target_need(order.database.user_id, conninfo, order.target_name)])
     # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).

@@ -160,7 +160,7 @@ def prepare_restore(
     loader.list_file = preflight.list_file
     sequences = None
     if request.row.mode == "replace":  # The row of a refresh has a mode of its own.
-        sequences = SequenceHandover(lock, advances=flags.advance_sequences)
+        sequences = SequenceHandover(lock, advances=bool(flags.advance_sequences))
     destination_spec = DestinationSpec(
         request.mode,
         preflight.plan.via_swap,

@@ -46,7 +46,7 @@ def check_sequences(
     except QueryFailed as error:
         yield Finding("warn", "The sequences could not be compared with the source", str(error))
         return
-    advances = flags.advance_sequences and mode == "replace"
+    advances = flags.for_new_job(mode).advance_sequences
     if positions is None or not flags.restores_everything:
         verb = "may"
         names = [qualified_name(key) for key, state in live.items() if state.is_called or not state.readable]
@@ -63,14 +63,12 @@ def check_sequences(
         title = "Sequences will be advanced where possible, which leaves gaps in the numbers"
         yield Finding("ok", title, f"This concerns {format_names(names)}.")
     elif names:
-        options = (
-            "`--advance-sequences`" if mode == "replace" else "`--mode replace` with `--advance-sequences`"
-        )
+        option = "`--advance-sequences`" if mode == "replace" else "`--mode replace`"
         yield Finding(
             "warn",
             f"{pluralize(len(names), 'sequence')} {verb} go back and issue IDs again",
             f"This concerns {format_names(names)}. {HARM}",
-            f"To prevent this, use {options}, which leaves gaps in the numbers.",
+            f"To prevent this, use {option}, which leaves gaps in the numbers.",
         )
 
 

@@ -103,7 +103,7 @@ class Field:
 
     - "choice", "text": a str.
     - "codec": "CODEC[:LEVEL]".
-    - "switch": a bool.
+    - "switch": a bool. If its default is None, it is on wherever it applies, and ignored elsewhere.
     - "either": a bool or None.
     - "number": an int from `low` to `high`, or "auto" if `auto` is true.
     - "patterns": a list of psql patterns, each with at most `dots` separating dots.

@@ -99,6 +99,10 @@ class OptionForm(forms.Form):
         """Build the pg_dump or pg_restore flags from cleaned form values, or raise InvalidFlags."""
         given = {field.name: to_flag_value(field, values[field.name]) for field in self.shown}
         given = {name: value for name, value in given.items() if value not in (None, "", [])}
+        for field in self.shown:
+            # A box that was left as it was is no request, so it cannot conflict with the other choices.
+            if field.kind == "switch" and given.get(field.name) == self.fields[field.name].initial:
+                del given[field.name]
         flags: Flags = self.flags.from_dict(given)
         return flags
 
@@ -185,7 +189,7 @@ class OptionForm(forms.Form):
         if field.kind == "choice":
             return forms.ChoiceField(choices=choices, initial=default, **shared)
         if field.kind == "switch":
-            return forms.BooleanField(initial=default, **shared)
+            return forms.BooleanField(initial=default is not False, **shared)
         if field.kind == "either":
             return forms.ChoiceField(choices=list(self.either.items()), initial="", **shared)
         if field.kind == "number":

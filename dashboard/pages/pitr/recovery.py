@@ -28,7 +28,6 @@ from dashboard.pages.pitr.recovery_form import (
     initial_like,
 )
 from dashboard.pages.pitr.views import form_page, load_server, refuse
-from dashboard.pages.restore.forms import check_form_order
 from dashboard.pages.restore.selected_tables import SelectedObjects
 from dashboard.pages.restore.source import repair_url
 from jobs.errors import ServiceError
@@ -40,7 +39,7 @@ from jobs.pitr.recovery.enqueue import RecoveryOrder
 from jobs.pitr.recovery.record import recorded_target
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.windows import windows_of
-from jobs.requests.approval import Blocked, NotConfirmed
+from jobs.requests.approval import Blocked, NotConfirmed, check_order
 from jobs.restore.check import CheckResult
 from jobs.restore.preflight.finding import Finding
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -93,7 +92,7 @@ class Review:
 
     @property
     def flags(self) -> RestoreFlags:
-        return RestoreFlags.from_dict(self.order.flags)
+        return RestoreFlags.from_dict(self.order.flags).for_new_job(self.order.mode)
 
     @property
     def effects(self) -> list[str]:
@@ -240,7 +239,7 @@ def _render_form(request: HttpRequest, server: PitrServer, form: RecoveryForm) -
 
 
 def _confirm_or_enqueue(request: HttpRequest, server: PitrServer, form: RecoveryForm) -> HttpResponseBase:
-    checked = check_form_order(form.order(), by=current_user(request))
+    checked = check_order(form.order(), by=current_user(request))
     order, asked = checked.order, request.POST.get("step") == "go"
     if asked:
         with suppress(Blocked, NotConfirmed):  # The page shows the blockers, or asks for the name again.

@@ -14,9 +14,8 @@ from django.utils import timezone
 
 from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user
-from dashboard.pages.common.option_form import submitted_values
+from dashboard.pages.common.option_form import initial_values, submitted_values
 from dashboard.pages.common.option_labels import (
-    MISSING_ROLES_CHOICES,
     RECOVERY_MODE_LABEL,
     RECOVERY_MODES,
     TARGET_NAME_LABEL,
@@ -28,9 +27,7 @@ from dashboard.pages.restore.forms import (
     DatabaseChoice,
     DatabaseNameField,
     RestoreOptionsForm,
-    flags_for_mode,
     hidden_fields,
-    options_like,
 )
 from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.pitr.points.recovery_points import tables_at
@@ -48,7 +45,7 @@ OPTIONS = frozenset(field.name for field in RESTORE_FIELDS) - {"source_database"
 
 
 class RecoveryOptionsForm(RestoreOptionsForm):
-    """A restore's options. The page shows `RecoveryForm`'s own fields for the tables and missing roles."""
+    """A restore's options. The page shows `RecoveryForm`'s own field for the tables."""
 
     placed_elsewhere = frozenset({"tables", "missing_roles", "advance_sequences"})
 
@@ -91,13 +88,6 @@ class RecoveryForm(PointInTimeForm):
         required=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="Leave blank to use the database above. For a new database, pgbr generates a name.",
-    )
-    missing_roles = forms.ChoiceField(
-        label="Missing roles",
-        required=False,
-        choices=list(MISSING_ROLES_CHOICES.items()),
-        help_text="To make the application work on a server that lacks its roles, choose Create. It copies "
-        "the logins and groups that had rights in the database at that time, with their passwords.",
     )
 
     def __init__(
@@ -150,11 +140,10 @@ class RecoveryForm(PointInTimeForm):
         values = self.cleaned_data
         source, mode = values["source_database"], values["mode"]
         name = values["name"] or (_name_at(source, self.moment) if mode == NEW else None)
-        flags = flags_for_mode(self.options.cleaned_data["given"], mode)
         return build_recovery(
             self.server,
             values["database"],
-            read_choices(name, mode, flags, keys=values["private_key"]),
+            read_choices(name, mode, self.options.cleaned_data["given"], keys=values["private_key"]),
             named=self.server.name,
             source_database=source or None,
             moment=values.get("at"),
@@ -220,7 +209,7 @@ def initial_for_point(server: PitrServer, point: RecoveryPoint) -> dict[str, Any
 def initial_like(job: RestoreJob, source: str, at: datetime | None) -> dict[str, Any]:
     """Return the choices of an earlier recovery of the database `source`."""
     is_default_name = job.mode != NEW and job.database and name_on_server(job.database) == job.target_name
-    return options_like(job) | {
+    return initial_values(RESTORE_FIELDS, job.flags) | {
         "before": (job.recovery or {}).get("before"),
         "at": typed_time(at),
         "timezone": timezone.get_current_timezone_name(),

@@ -29,12 +29,10 @@ from dashboard.pages.restore.forms import (
     MODE_DESCRIPTIONS,
     DestinationForm,
     RestoreOptionsForm,
-    check_form_order,
-    flags_for_mode,
     hidden_fields,
     with_values,
 )
-from jobs.requests.approval import Checked, NotConfirmed
+from jobs.requests.approval import Checked, NotConfirmed, check_order
 from jobs.requests.build import Choices, read_choices
 from jobs.restore.check import CheckResult
 from pgbr.postgres.client.errors import InvalidFlags
@@ -211,12 +209,12 @@ class BaseWizard(ABC):
 
     def _check(self, forms: Forms, *, start: bool = False) -> HttpResponseBase:
         try:
-            checked = check_form_order(self.build_request(forms, self._choices(forms)), by=self.by)
+            checked = check_order(self.build_request(forms, self._choices(forms)), by=self.by)
             if revised := self.preselect(self._target_form(forms).data, checked.result):
                 forms = self.build_forms(revised)
                 if not self._all_valid(forms):
                     return self.render(forms)
-                checked = check_form_order(self.build_request(forms, self._choices(forms)), by=self.by)
+                checked = check_order(self.build_request(forms, self._choices(forms)), by=self.by)
             preflight = self._preflight_display(checked)
         except InvalidFlags as error:
             for problem in error.problems:
@@ -234,8 +232,7 @@ class BaseWizard(ABC):
         name, mode = target.cleaned_data["name"], target.chosen_mode
         name = name or (self.new_database_name(forms) if mode == "new" else None)
         keys = forms["key"].cleaned_data["keys"] if "key" in forms else ()
-        flags = flags_for_mode(forms["options"].cleaned_data["given"], mode)
-        return read_choices(name, mode, flags, keys=keys)
+        return read_choices(name, mode, forms["options"].cleaned_data["given"], keys=keys)
 
     def _preflight_display(self, checked: Checked[Any]) -> PreflightDisplay:
         order, check = checked.order, checked.result

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from django import forms
-from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from dashboard.pages.common import secret_inputs
-from dashboard.pages.common.option_form import OptionForm, initial_values
+from dashboard.pages.common.option_form import OptionForm
 from dashboard.pages.common.option_labels import (
     AUTOMATIC,
     MISSING_ROLES_CHOICES,
@@ -26,15 +24,12 @@ from dashboard.pages.common.option_labels import (
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
 from jobs.access.roles import owner_label
 from jobs.catalog.encryption import require_key, source_recipients
-from jobs.migrate.enqueue import MigrationOrder
-from jobs.models import BackupJob, Database, RestoreJob, Upload
-from jobs.requests.approval import Checked, check_order
-from jobs.restore.sequence_check import NOTHING_TO_ADVANCE
+from jobs.models import BackupJob, Database, Upload
 from jobs.restore.target_server.names import name_problem
 from jobs.services import ServiceError
 from pgbr.crypto import age
 from pgbr.postgres.restore.flags import RestoreFlags
-from pgbr.postgres.restore.options import MANUAL, PRESETS, RESTORE_FIELDS, RESTORE_ONLY_OPTIONS
+from pgbr.postgres.restore.options import MANUAL, PGBR_OPTIONS, PRESETS, RESTORE_FIELDS, SELECTION_OPTIONS
 
 MODE_DESCRIPTIONS = {
     "replace": "replace the database",
@@ -52,11 +47,7 @@ class RestoreOptionsForm(OptionForm):
     manual = MANUAL
     presets = PRESETS
     either = {"": "Automatic", "yes": "Yes", "no": "No"}
-    own = frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"}) | {
-        "skip_superuser_objects",
-        "skip_unavailable_owners",
-        *RESTORE_ONLY_OPTIONS,
-    }
+    own = PGBR_OPTIONS - {"create", *SELECTION_OPTIONS}  # pg_restore has options like these.
     words = MISSING_ROLES_CHOICES
     # These belong to the choice of the target.
     placed_elsewhere = frozenset({"missing_roles", "advance_sequences"})
@@ -71,41 +62,11 @@ class RestoreOptionsForm(OptionForm):
         """`databases` are those of a pg_dumpall file. The page then shows their list outside the groups."""
         super().__init__(*args, **kwargs)
         self.databases = databases
-        if "advance_sequences" in self.fields:
-            self.fields["advance_sequences"].initial = True
         if databases:
             prompt = [("", "Select a database")] if len(databases) > 1 else []
             choices = [*prompt, *((name, name) for name in databases)]
             self.fields["source_database"].widget = forms.Select(choices=choices)
             self.placed_elsewhere |= {"source_database"}
-
-
-def flags_for_mode(flags: Mapping[str, Any], mode: str) -> dict[str, Any]:
-    """Leave out the preselected `advance_sequences` if the mode is known to replace no database."""
-    if mode in (AUTOMATIC, "replace"):
-        return dict(flags)
-    return {name: value for name, value in flags.items() if name != "advance_sequences"}
-
-
-def check_form_order(order: Any, *, by: User) -> Checked[Any]:
-    """Run the pre-flight check, and fit the options to the mode if the check has chosen that."""
-    checked = check_order(order, by=by)
-    if isinstance(order, MigrationOrder):
-        return checked
-    flags = flags_for_mode(order.flags, checked.order.mode)
-    if flags == order.flags:
-        return checked
-    order = replace(order, flags=flags)
-    if checked.result.stops:  # The preselected option may be the reason.
-        return check_order(order, by=by)
-    findings = [finding for finding in checked.result.findings if finding != NOTHING_TO_ADVANCE]
-    result = replace(checked.result, findings=findings)
-    return replace(checked, order=replace(order, mode=checked.order.mode), result=result)
-
-
-def options_like(job: RestoreJob) -> dict[str, Any]:
-    """Return an earlier job's options as form values. Its choice not to advance sequences is kept too."""
-    return {"advance_sequences": job.mode != "replace"} | initial_values(RESTORE_FIELDS, job.flags)
 
 
 def with_values(data: Any, values: Mapping[str, str]) -> Any:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 from django.contrib import messages
@@ -20,7 +19,6 @@ from dashboard.pages.restore.forms import (
     RestoreOptionsForm,
     RestoreTargetForm,
     only_database_id,
-    options_like,
     with_values,
 )
 from dashboard.pages.restore.selected_tables import SelectedObjects
@@ -80,7 +78,7 @@ class RestoreWizard(BaseWizard):
         earlier = requested_row(self.request, "like", RestoreJob)
         if earlier is not None:
             target = {"database": earlier.database_id, "mode": earlier.mode, "name": earlier.target_name}
-            return {"target": target, "options": options_like(earlier)}
+            return {"target": target, "options": initial_values(RESTORE_FIELDS, earlier.flags)}
         own = self.source.database
         choices = Database.objects.filter(user_id=self.source.row.user_id)
         database = self.request.GET.get("database") or (own.pk if own else only_database_id(choices))
@@ -112,9 +110,7 @@ class RestoreWizard(BaseWizard):
         return unused_name(dated_name(base, timezone.localtime(self.source.taken_at)), taken)
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
-        # The sequences have a finding of their own, and would take the place of the scope here.
-        flags = {name: value for name, value in order.flags.items() if name != "advance_sequences"}
-        words, _ = describe_restore_options(self._unsaved_job(replace(order, flags=flags)), self.source)
+        words, _ = describe_restore_options(self._unsaved_job(order), self.source)
         return [*self.source.details, ("Dump contains", format_table_count(check)), ("To restore", words)]
 
     def effect(self, order: RestoreOrder, check: CheckResult) -> str:

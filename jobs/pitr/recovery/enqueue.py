@@ -126,7 +126,7 @@ def enqueue_recovery(order: RecoveryOrder, *, by: User) -> UUID:
         "database_name": order.database.name,
         "target_name": order.target_name,
         "mode": order.mode,
-        "flags": flags.to_dict(),
+        "flags": flags.for_new_job(order.mode).to_dict(),
         "source_name": order.description,
     }
     payload = columns | {"pitr_server_id": str(order.server.id), "database_id": str(order.database.id)}

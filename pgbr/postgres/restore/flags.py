@@ -16,7 +16,11 @@ from pgbr.postgres.restore.options import PGBR_OPTIONS, RESTORE_FIELDS, SELECTIO
 
 PARALLEL_FORMATS = ("custom", "directory")
 # Descriptions of the switches that are on by default, for when they are turned off.
-DISABLED_LABELS = {"analyze": "without ANALYZE", "exit_on_error": "without stopping at the first error"}
+DISABLED_LABELS = {
+    "analyze": "without ANALYZE",
+    "exit_on_error": "without stopping at the first error",
+    "advance_sequences": "without advancing sequences",
+}
 
 
 @dataclass(frozen=True)
@@ -64,7 +68,7 @@ class RestoreFlags(BaseFlags):
     skip_unavailable_grants: bool = False
     source_database: str = ""
     skip_unavailable_owners: bool = False
-    advance_sequences: bool = False
+    advance_sequences: bool | None = None  # See `for_new_job`.
 
     def __post_init__(self) -> None:
         if str(self.jobs) == AUTO:  # Workers of the previous version accept only a number.
@@ -154,6 +158,16 @@ class RestoreFlags(BaseFlags):
         clean = self.clean and mode == "existing"
         return replace(self, clean=clean, if_exists=clean)
 
+    def for_new_job(self, mode: str) -> RestoreFlags:
+        """Return a copy of these options as a new job stores them, with `advance_sequences` decided.
+
+        It is on unless it was turned off, and applies only to the mode "replace". The job stores the decision
+        because a worker treats a missing value as off, which is what it meant before version 2.0.
+        """
+        if mode != "replace":
+            return replace(self, advance_sequences=None)
+        return replace(self, advance_sequences=self.advance_sequences is not False)
+
     def in_one_transaction(self, mode: str) -> bool:
         """Return whether to restore in a single transaction.
 
@@ -211,7 +225,9 @@ class RestoreFlags(BaseFlags):
 
         Return "" if all options have their defaults.
         """
-        given = self.to_dict().keys()
+        given = self.to_dict()
+        if self.advance_sequences:  # A job stores this default.
+            del given["advance_sequences"]
         chosen = [field for field in RESTORE_FIELDS if field.name in given]
         return ", ".join(_describe_restore_option(field, getattr(self, field.name)) for field in chosen)
 

@@ -24,7 +24,7 @@ DESTRUCTIVE_MODES = {
 SELECTION_OPTIONS = ("schemas", "exclude_schemas", "tables", "exclude_tables")
 
 
-RESTORE_FIELDS = (
+RESTORE_FIELDS: tuple[Field, ...] = (
     Field("missing_roles", "choice", "missing-roles", "Missing roles",
           "What to do if the target server lacks a role. To make the application work there, choose create: "
           "it copies the logins and groups that have rights in the database, with their passwords. With "
@@ -107,16 +107,16 @@ RESTORE_FIELDS = (
            "Keep the owners that the role can assign. The role owns the objects of the others.", "advanced"),
     switch("advance_sequences", "Advance sequences",
            "When a database is replaced, continue each sequence after the IDs that it has already issued, so "
-           "that none is issued twice. This leaves gaps in the numbers.", "common"),
+           "that none is issued twice. This leaves gaps in the numbers. Default: on.", "common"),
 )  # fmt: skip
 # Options of an in-place table restore.
 IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})
-RESTORE_ONLY_OPTIONS = IN_PLACE_OPTIONS | {"source_database", "advance_sequences"}
+RESTORE_ONLY_OPTIONS = IN_PLACE_OPTIONS | {"source_database"}
 MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in RESTORE_ONLY_OPTIONS)
 # Options that pgbr handles itself and does not pass to pg_restore.
 PGBR_OPTIONS = frozenset(
     {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments"}
-    | {"skip_superuser_objects", "skip_unavailable_grants", "skip_unavailable_owners"}
+    | {"skip_superuser_objects", "skip_unavailable_grants", "skip_unavailable_owners", "advance_sequences"}
     | {*SELECTION_OPTIONS, *RESTORE_ONLY_OPTIONS}
 )
 # Options that apply to a plain SQL script. The others require an archive.
@@ -128,6 +128,7 @@ PLAIN_SQL_OPTIONS = frozenset(
 
 MANUAL = "https://www.postgresql.org/docs/current/app-pgrestore.html#APP-PGRESTORE-OPTIONS"
 
+DEFAULT_PRESET = "same"
 PRESETS: Mapping[str, Mapping[str, bool]] = MappingProxyType(
     {
         "same": {},

@@ -39,7 +39,9 @@ def test_enqueue_migration_separates_dump_options_from_restore_options() -> None
 
 def test_jobs_option_auto_or_0_is_stored_as_the_default() -> None:
     assert parsed("--jobs", "auto") == parsed("--jobs", "0") == ({}, {})
-    form = RestoreOptionsForm({"jobs": "auto", "analyze": "on", "exit_on_error": "on"})
+    form = RestoreOptionsForm(
+        {"jobs": "auto", "analyze": "on", "exit_on_error": "on", "advance_sequences": "on"}
+    )
     assert form.is_valid(), form.errors
     assert form.cleaned_data["given"] == {}
 

@@ -1,4 +1,4 @@
-"""Replacing a database names the IDs that would be issued again, and can prevent that."""
+"""Replacing a database issues no ID again, unless the user turns that off. pgbr then names the IDs."""
 
 import os
 import signal
@@ -10,11 +10,10 @@ import psycopg
 import pytest
 from django.db import connections
 
-from dashboard.pages.restore.forms import check_form_order
+from jobs.history.rerun import rerun_job
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import QueuedJob, RestoreJob
 from jobs.queue.reap import reap_dead_worker
-from jobs.restore.enqueue import RestoreOrder
 from jobs.restore.target_server import destination, sequence_handover, swap
 from jobs.undo.operations import redo, undo
 from tests import servers
@@ -29,7 +28,7 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-ADVANCE = "--advance-sequences"
+ADVANCE, GO_BACK = "--advance-sequences", "--no-advance-sequences"
 USERS = "CREATE TABLE users (id serial PRIMARY KEY); INSERT INTO users SELECT FROM generate_series(1, 966);"
 LATER = "INSERT INTO users SELECT FROM generate_series(967, 988);"
 SIGN_UP = "INSERT INTO users DEFAULT VALUES RETURNING id"
@@ -86,16 +85,16 @@ def test_check_and_job_name_the_reissued_ids_and_the_advised_option_prevents_the
     target, backup = prepare(cli, '''CREATE SEQUENCE "it's.""%s"''', odd_next, format=format)
     source = cli.file(backup) if format == "plain" else backup
 
-    warned = findings_text(cli.check(source, target), "warn")
+    warned = findings_text(cli.check(source, target, GO_BACK), "warn")
     assert """public.it's."%s (1) and public.users_id_seq (967 to 988)""" in warned
     assert ADVANCE in warned
-    assert "sequence" not in findings_text(cli.check(source, target, ADVANCE), "warn")
+    assert "sequence" not in findings_text(cli.check(source, target), "warn")
     assert "sequence" not in " ".join(cli.succeeds(source, target, ADVANCE))
     assert ask(target) == 989
     assert ask(target, odd_next) == 2
 
-    assert "public.users_id_seq (967 to 989)" in " ".join(cli.succeeds(source, target))
-    assert "sequence" not in findings_text(cli.check(source, target), "warn")
+    assert "public.users_id_seq (967 to 989)" in " ".join(cli.succeeds(source, target, GO_BACK))
+    assert "sequence" not in findings_text(cli.check(source, target, GO_BACK), "warn")
     assert ask(target) == 967
 
 
@@ -103,7 +102,7 @@ def test_check_and_job_name_the_reissued_ids_and_the_advised_option_prevents_the
 def test_reconnecting_writers_get_no_id_twice_through_restore_undo_and_redo(cli, major):
     target, backup = prepare(cli, major=major)
     with writers(target) as wait_for_more:
-        row = completed(cli.run(backup, target, ADVANCE))
+        row = completed(cli.run(backup, target))
         for action, has_later_user in [(undo, True), (redo, False)] * 2:
             wait_for_more()
             action(row, by=row.user)
@@ -234,20 +233,22 @@ def test_restore_into_the_existing_database_names_the_ids_and_refuses_the_option
 
     assert "(967 to 988)" in findings_text(cli.check(backup, target, *clean), "warn")
     assert "--mode replace" in cli.refused(backup, target, *clean, ADVANCE)
-    cli.succeeds(backup, target, "--mode=replace", "--clean", ADVANCE)
+    cli.succeeds(backup, target, "--mode=replace", "--clean")
     assert ask(target) == 989
+    assert "advance" not in str(cli.succeeds(backup, target, *clean))
 
 
 @pytest.mark.parametrize(
     ("send", "options", "next_id"),
     [
-        (as_api_request, {}, 967),
+        (as_api_request, {}, 989),
+        (as_api_request, {"advance_sequences": False}, 967),
         (as_api_request, {"advance_sequences": True}, 989),
         (as_form, {}, 989),
         (as_form, {"advance_sequences": ""}, 967),
     ],
 )
-def test_only_the_dashboard_advances_by_default(cli, send, options, next_id):
+def test_sequences_advance_unless_the_user_turns_that_off(cli, send, options, next_id):
     target, backup = prepare(cli)
     name = target.registration.name
     request = {"backup": f"latest:{name}", "into": name, "confirm": target.name, "options": options}
@@ -270,19 +271,39 @@ def test_the_option_warns_if_no_database_is_replaced_and_the_advice_works(cli):
     assert "has no effect" in queued.err
     completed(cli.restores.finish(queued.objects[0]["id"]))
     assert "Omit the option" in queued.err
+    assert "sequence" not in str(cli.check(backup, target, "--as", cli.new_name(target)))
     assert cli.succeeds(backup, target, "--as", cli.new_name(target)) == []
     assert cli.succeeds(backup, target, "--mode=replace", ADVANCE) == []
     assert ask(target) == 989
 
 
-def test_the_preselected_option_of_the_dashboard_does_not_warn(cli):
+def test_job_stored_without_the_option_goes_back_but_its_rerun_advances(cli):
     target, backup = prepare(cli)
-    order = RestoreOrder(
-        backup=backup,
-        database=target.registration,
-        mode="",
-        target_name=cli.new_name(target),
-        flags={"advance_sequences": True},
-    )
+    job = QueuedJob.objects.get(id=cli.command(backup, target, "--yes").objects[0]["id"])
+    job.payload["flags"] = {}  # This is how 1.5.0 stored a command without options.
+    job.save()
+    row = completed(cli.restores.finish(job.id))
+    assert ask(target) == 967
 
-    assert "has no effect" not in str(check_form_order(order, by=backup.user).result.warnings)
+    completed(cli.restores.finish(rerun_job(row.id, by=row.user, confirmed=True)))
+    assert ask(target) == 968
+
+
+def test_rerun_keeps_the_choice_not_to_advance(cli):
+    target, backup = prepare(cli)
+    row = completed(cli.run(backup, target, GO_BACK))
+    assert ask(target) == 967
+
+    completed(cli.restores.finish(rerun_job(row.id, by=row.user, confirmed=True)))
+    assert ask(target) == 967
+
+
+def test_migration_that_replaces_a_database_and_its_undo_issue_no_id_again(cli):
+    source, target = cli.target(USERS), cli.target(USERS + LATER)
+    row = completed(cli.run(source, target))
+    assert ask(target) == 989
+    undo(row, by=row.user)
+    assert ask(target) == 990
+
+    assert "(967 to 990)" in " ".join(cli.succeeds(source, target, GO_BACK))
+    assert ask(target) == 967
