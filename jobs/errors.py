@@ -47,6 +47,14 @@ class InvalidValue(ServiceError):
         self.field = field
 
 
+class EncryptionWouldEnd(InvalidValue):
+    """With the storage in the setting `field`, data that is encrypted today would be stored unencrypted."""
+
+    def __init__(self, field: str, what: str) -> None:
+        advice = "Choose an encrypted storage, or use `--allow-unencrypted`."
+        super().__init__(field, f"{what} would be stored unencrypted. {advice}")
+
+
 @contextmanager
 def as_invalid_value(field: str, *kinds: type[Exception]) -> Iterator[None]:
     """Raise any of `kinds` in the block as an `InvalidValue` of the setting `field`."""

@@ -29,13 +29,16 @@ class Protection:
     own_recipients: set[str]
     recipients: set[str]
     policies: StoragePolicies
+    has_encrypted_storage: bool
 
     @classmethod
     def of(cls, schedule: Schedule, policies: StoragePolicies) -> Protection:
         storages = destinations(schedule, find_default_storage())
         names = {storage.pk: storage.name for storage in storages}
         recipients = set(encryption_recipients(schedule, storages))
-        return cls(schedule.enabled, names, set(schedule.seal_to.splitlines()), recipients, policies)
+        own_recipients = set(schedule.seal_to.splitlines())
+        is_encrypted = any(storage.seal_to for storage in storages)
+        return cls(schedule.enabled, names, own_recipients, recipients, policies, is_encrypted)
 
 
 class ExpiryCheck:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from jobs.catalog.encryption import NO_STORED_KEY
 from jobs.catalog.storages import optional_default_storage, stored_keys_for
-from jobs.models import BackupCopy, BackupJob, Storage
+from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.history import Status
 from jobs.models.storage import ENCRYPTED, CopyState
 from pgbr.crypto import age
@@ -47,12 +47,18 @@ def drill_warning(schedule: Schedule) -> str:
 
 def lacks_stored_key(schedule: Schedule) -> bool:
     """Return whether pgbr could not decrypt the schedule's next backup."""
-    storages = destinations(schedule, optional_default_storage())
-    recipients = encryption_recipients(schedule, storages)
+    return not can_decrypt(schedule.database, list(schedule.storages.all()), schedule.seal_to)
+
+
+def can_decrypt(database: Database, storages: Sequence[Storage], own_recipients: str) -> bool:
+    """Return whether pgbr could read the backups of a schedule that has these storages and public keys."""
+    if not storages:
+        storages = list(filter(None, [database.storage or optional_default_storage()]))
+    recipients = encryption_recipients(Schedule(seal_to=own_recipients), storages)
     if not recipients:
-        return False
-    stored = stored_keys_for(schedule.user, [storage.pk for storage in storages])
-    return set(recipients).isdisjoint(map(age.public_key, stored))
+        return True
+    stored = stored_keys_for(database.user, [storage.pk for storage in storages])
+    return not set(recipients).isdisjoint(map(age.public_key, stored))
 
 
 def skipped_storages(backup: BackupJob, schedule: Schedule) -> list[Storage]:

@@ -10,6 +10,7 @@ from pgbr.util.text import iso_time
 from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Keeping, Schedule
 from schedules.retention import Policy
+from schedules.spec import SETTINGS
 
 
 def load_with_health(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, ScheduleHealth]]:
@@ -69,19 +70,12 @@ def as_dict(schedule: Schedule, health: ScheduleHealth) -> dict[str, Any]:
         "enabled": schedule.enabled,
         "flags": schedule.flags,
         **schedule.scope.as_dict(),
-        "skip_missed": schedule.skip_missed,
+        **{name: getattr(schedule, name) for name in SETTINGS},
         "overlap": schedule.overlap,
-        "rerun_failed": schedule.rerun_failed,
-        "give_way": schedule.give_way,
         "seal_to": schedule.seal_to.splitlines(),
         "keep": _retention_rules(schedule),
-        "keep_failed": schedule.keep_failed,
-        "keep_proven": schedule.keep_proven,
-        "drill_every": schedule.drill_every,
-        "drill_days": schedule.drill_days,
         "refresh": schedule.refresh_target.name if schedule.refresh_target else "",
         "refresh_sql": schedule.refresh_sql,
-        "refresh_strict": schedule.refresh_strict,
         "storages": [
             {"name": each.storage.name, "keep": _retention_rules(each)}
             for each in schedule.schedulestorage_set.all()

@@ -6,7 +6,6 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from jobs.access.roles import Role, require_role, visible_to
-from jobs.catalog.storages import default_storage
 from jobs.databases.editing import unique_name
 from jobs.errors import NotFound
 from jobs.models import Database
@@ -17,18 +16,14 @@ from schedules.retention import Policy
 from schedules.spec import Plan
 
 CRON = "30 3 * * *"
-# Without `keep_days`, a manual run would expire the same day's earlier backup.
 POLICY = Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
-DRILL_DAYS = 7
-RERUNS = 3
 
 
 @transaction.atomic
 def ensure_schedule(database: Database, zone: str, *, by: User) -> tuple[Schedule, bool]:
     """Create a nightly schedule unless the database has a schedule. Return (schedule, whether it is new).
 
-    An unknown time zone is replaced with UTC. The weekly drill is omitted if pgbr could not decrypt the
-    backups, because every drill would fail. Raises `Forbidden`, `NotFound` or `ServiceError`.
+    An unknown time zone is replaced with UTC. Raises `Forbidden`, `NotFound` or `ServiceError`.
     """
     require_role(by, Role.ADMIN)
     # The row lock makes a concurrent request wait, and then find the schedule that this one creates.
@@ -38,15 +33,10 @@ def ensure_schedule(database: Database, zone: str, *, by: User) -> tuple[Schedul
     existing = Schedule.objects.filter(database=locked).order_by("-enabled", "created_at").first()
     if existing is not None:
         return existing, False
-    storage = locked.storage or default_storage()
-    can_decrypt = not storage.seal_to or bool(storage.sealed_keys)
     plan = Plan(
         unique_name(f"nightly {locked.name}", services.taken_names(locked.user_id)),
         CRON,
         timezone=zone if zone in zone_names() else "UTC",
         policy=POLICY,
-        drill_days=DRILL_DAYS if can_decrypt else None,
-        rerun_failed=RERUNS,
-        give_way=True,
     )
     return services.create(locked, plan, by=by), True

@@ -14,7 +14,7 @@ from django.db.models.functions import Now
 
 from jobs.access.destructive import one_message
 from jobs.catalog.encryption import missing_key_warning
-from jobs.errors import InvalidValue
+from jobs.errors import EncryptionWouldEnd, InvalidValue
 from jobs.models import Database
 from jobs.models.pitr import PitrServer
 from jobs.pitr.base_backup.enqueue import request_base_backup
@@ -22,10 +22,11 @@ from jobs.pitr.base_backup.lineage import why_skipped
 from jobs.pitr.recovery.drill import request_drill_if_changed, request_pitr_drill
 from jobs.pitr.servers import require_superuser, server_for
 from jobs.pitr.setup import enable, grace
-from jobs.pitr.setup.options import PitrSettings
+from jobs.pitr.setup.options import PitrSettings, default_storage_for
 from jobs.pitr.windows import usable_bases
 from schedules import cron
 from schedules.cron.user_input import read_timing, read_zone
+from schedules.encryption import recipients_of
 
 MAX_CRON_CHARS = 200
 
@@ -41,16 +42,22 @@ def enable_pitr(
     name: str = "",
     delete_now: bool = False,
     confirm: str | None = None,
+    allow_unencrypted: bool = False,
 ) -> PitrServer:
     """Enable point-in-time recovery for a database's whole server, or change its settings if it is enabled.
 
     Data that the settings no longer keep stays for TRASH_DAYS. `delete_now` ends that grace period, and
     raises `ConfirmationRequired` if there is such data and `confirm` is not the server's name.
 
+    If the database's dumps or the server's earlier WAL are encrypted, a storage that is not needs
+    `allow_unencrypted`.
+
     See `jobs.pitr.setup.enable.enable` for the other arguments and exceptions.
     """
     require_superuser(by)
     settings, known = normalize(settings), server_for(database)
+    if not (allow_unencrypted or (known and known.enabled)):
+        _require_encryption(database, settings, known)
     if delete_now and known:
         grace.require_confirmation(known, settings, confirm)
     with one_message():
@@ -66,6 +73,19 @@ def enable_pitr(
         PitrServer.objects.filter(pk=server.pk, enabled=True).update(**unset)
         server.refresh_from_db()
     return server
+
+
+def _require_encryption(database: Database, settings: PitrSettings, known: PitrServer | None) -> None:
+    """Refuse to store a readable copy of a server whose data the user has had encrypted so far."""
+    earlier = known.storage if known else None
+    storage = settings.storage or earlier or default_storage_for(database)
+    if storage is None or storage.seal_to or storage == earlier:
+        return
+    has_encrypted_storage = any(each and each.seal_to for each in (earlier, database.storage))
+    if has_encrypted_storage or any(map(recipients_of, database.schedules.all())):
+        raise EncryptionWouldEnd(
+            "storage", f"Unlike the backups of {database.name!r}, its base backups and WAL"
+        )
 
 
 def normalize(settings: PitrSettings) -> PitrSettings:

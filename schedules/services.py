@@ -18,16 +18,18 @@ from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
 
 from jobs.access.audit import describe_changes, record_action
+from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, sees_all_users
 from jobs.backup.enqueue import primary_storage
 from jobs.catalog.storages import is_disabled, require_destination
-from jobs.errors import InvalidValue
+from jobs.errors import EncryptionWouldEnd, InvalidValue
 from jobs.metadata.sql import fetch_rows
 from jobs.models import Database
 from jobs.queue.cancel import cancel_reruns
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
 from pgbr.invocation import command
 from schedules import cron, pings, reruns, spec, tick
+from schedules.defaults import with_defaults
 from schedules.destructive import Protection, describe_effects
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune import task
@@ -44,9 +46,7 @@ __all__ = [
 TIMING_FIELDS = ("cron_expression", "timezone", "enabled")
 # The fields whose old and new values go into the activity log. Ping URLs are secrets and are left out.
 LOGGED_FIELDS = (
-    "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to", "drill_every", "drill_days",
-    "keep_proven", "rerun_failed", "give_way", "refresh_address", "refresh_strict", *TIMING_FIELDS,
-    *vars(Policy()),
+    "name", "flags", "overlap", "seal_to", "refresh_address", *TIMING_FIELDS, *spec.SETTINGS, *vars(Policy()),
 )  # fmt: skip
 
 
@@ -71,6 +71,8 @@ def taken_names(user_id: int) -> set[str]:
 
 def validate(plan: Plan, database: Database, saved: Schedule | None = None) -> dict[str, Any]:
     """Return the columns for a new schedule, or for `saved`. Raises the same errors as `create`."""
+    refuse_url_as_name(plan.name, saved.name if saved else "")
+    plan = with_defaults(plan, database)
     return spec.validate_plan(plan, database) | validate_refresh(plan, database, saved)
 
 
@@ -108,10 +110,11 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
 
 
 @transaction.atomic
-def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
+def update(schedule: Schedule, plan: Plan, *, by: User, allow_unencrypted: bool = False) -> Schedule:
     """Save new settings for a schedule and return the reloaded schedule.
 
-    Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed.
+    Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed, or if
+    its new storages would end its encryption without `allow_unencrypted`.
     """
     require_role(by, Role.ADMIN)
     row = get_locked(schedule, by)
@@ -137,6 +140,8 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
     pings.skip_past_events(row.id, before=row, after=plan)
     saved = Schedule.objects.select_related("database", "user").get(id=row.id)
     new = Protection.of(saved, _effective_policies(saved))
+    if old.has_encrypted_storage and not new.recipients and not allow_unencrypted:
+        raise EncryptionWouldEnd("storages", f"The new backups of the schedule {row.name!r}")
     detail = describe_changes(changed, vars(row), columns, shown=LOGGED_FIELDS)
     record_action(by, "change", row, effects=list(describe_effects(row.name, old, new)), **detail)
     reruns.apply_settings(saved)

@@ -11,15 +11,15 @@ from jobs.catalog.storages import destination_error, usable_storages
 from jobs.errors import InvalidValue
 from jobs.models import Database, Storage
 from jobs.services import NotFound
-from pgbr.crypto.age import InvalidAgeKey, parse_public_keys
+from pgbr.crypto.age import parse_public_keys
 from pgbr.postgres.dump.flags import DumpFlags
+from pgbr.util.declared import Unset, declared_settings, setting
 from pgbr.util.metadata_guard import is_metadata_address
 from schedules.cron.user_input import read_timing
 from schedules.models import Schedule
 from schedules.retention import Policy
 
 MAX_COUNT = 100_000  # The limit for any count: far more than one backup a day for a lifetime.
-MAX_RERUNS = 10
 MAX_BYTES = 2**63 - 1
 MAX_NAME_CHARS, MAX_URL_CHARS, MAX_STORAGES = 100, 2000, 20
 OVERLAP_CHOICES = tuple(value for value, _ in Schedule._meta.get_field("overlap").choices or ())
@@ -41,14 +41,11 @@ class Plan:
 
     - `storages`: the dump is written to the first and copied to the others. If empty, the database's storage
       is used.
-    - `keep_failed`: how many failed and cancelled runs keep their logs, or None for all.
-    - `drill_every`, `drill_days`: run a drill every N backups or every N days.
-    - `keep_proven`: retention keeps the newest backup that passed a drill.
     - `seal_to`: public age keys to encrypt to, one per line.
-    - `rerun_failed`: how many times a backup is run again after transient failures.
-    - `give_way`: whether a backup that blocks other sessions fails, so that a re-run can repeat it.
     - `refresh_target`, `refresh_sql`: the database that each new backup replaces, and the SQL to run first.
-    - `refresh_strict`: whether tables and columns that are newer than that SQL fail the refresh.
+
+    A field that is declared with `setting` is stored in the `Schedule` column of its name. Every interface
+    offers it without further code. `schedules.defaults` fills in those that are `UNSET`.
     """
 
     name: str
@@ -56,23 +53,75 @@ class Plan:
     timezone: str = "UTC"
     flags: Mapping[str, Any] = field(default_factory=dict)
     enabled: bool = True
-    skip_missed: bool = False
+    skip_missed: bool = setting(
+        False, "Skip missed runs", "Skip the catch-up run after downtime.", group="runs"
+    )
     overlap: str = "allow"
     policy: Policy = field(default_factory=Policy)
-    keep_failed: int | None = None
-    drill_every: int | None = None
-    drill_days: int | None = None
-    keep_proven: bool = False
+    keep_failed: int | None = setting(
+        None,
+        "Failed runs to keep",
+        "The number of failed and cancelled runs to keep with their logs. Default: all.",
+        group="runs",
+        limits=(0, MAX_COUNT),
+        nullable=True,
+    )
+    drill_every: int | None = setting(
+        None,
+        "Backups between drills",
+        "Run a drill (a restore test) every N backups.",
+        group="drills",
+        limits=(0, MAX_COUNT),
+        nullable=True,
+    )
+    drill_days: int | Unset | None = setting(
+        7,
+        "Days between drills",
+        "Run a drill every N days, or never with 0. The default needs backups that pgbr can decrypt.",
+        group="drills",
+        limits=(0, MAX_COUNT),
+        nullable=True,
+        situational=True,
+    )
+    keep_proven: bool = setting(
+        True,
+        "Keep the last tested backup",
+        "Always keep the newest backup that passed a drill.",
+        group="drills",
+        key="keep_tested",
+    )
     storages: Sequence[Target] = ()
     seal_to: str = ""
     ping_start_url: str = ""
     ping_success_url: str = ""
     ping_failure_url: str = ""
-    rerun_failed: int = 0
+    rerun_failed: int = setting(
+        3,
+        "Re-runs after a transient failure",
+        "Run a backup again up to N times after a lost connection, a recovery conflict, a storage outage or "
+        "giving way.",
+        group="runs",
+        limits=(0, 10),
+    )
     refresh_target: Database | None = None
     refresh_sql: str = ""
-    refresh_strict: bool = False
-    give_way: bool = False
+    refresh_strict: bool = setting(
+        True,
+        "Fail on new tables and columns",
+        "Fail a refresh if tables or columns are newer than its SQL, instead of copying them unscrubbed.",
+        group="refresh",
+    )
+    give_way: bool | Unset = setting(
+        True,
+        "Give way to the application",
+        "Stop and re-run a backup once other sessions have queued behind its locks for 30 seconds. This "
+        "needs re-runs.",
+        group="runs",
+        situational=True,
+    )
+
+
+SETTINGS = declared_settings(Plan)
 
 
 def plan_of(schedule: Schedule) -> Plan:
@@ -88,7 +137,7 @@ def plan_to_copy(schedule: Schedule) -> Plan:
     A monitor that two schedules ping would not notice when one of them stops. Two schedules would also
     overwrite each other's target.
     """
-    plan = replace(plan_of(schedule), refresh_target=None, refresh_sql="", refresh_strict=False)
+    plan = replace(plan_of(schedule), refresh_target=None, refresh_sql="")
     return replace(plan, ping_start_url="", ping_success_url="", ping_failure_url="")
 
 
@@ -99,12 +148,12 @@ def targets_of(schedule: Schedule) -> list[Target]:
 
 
 def join_recipients(items: Sequence[str]) -> str:
-    """Return a list of public keys as `Plan.seal_to`. Raise `InvalidAgeKey`.
+    """Return a list of public keys as `Plan.seal_to`. Raise `InvalidAgeKey` or `InvalidValue`.
 
     A blank item, such as an unset shell variable, is refused because it would disable encryption.
     """
     if not all(map(parse_public_keys, items)):
-        raise InvalidAgeKey("An encryption recipient is empty. Give a public age key (age1…).")
+        raise InvalidValue("encrypt_to", "An encryption recipient is empty. Give a public age key (age1…).")
     return "\n".join(items)
 
 
@@ -140,34 +189,31 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
         "timezone": timezone,
         "flags": DumpFlags.from_dict(plan.flags).to_dict(),
         "enabled": plan.enabled,
-        "skip_missed": plan.skip_missed,
         "overlap": plan.overlap,
-        "rerun_failed": _validate_int("rerun_failed", plan.rerun_failed, minimum=0, maximum=MAX_RERUNS),
-        "give_way": plan.give_way,
-        "keep_failed": _validate_int("keep_failed", plan.keep_failed, minimum=0),
-        "drill_every": _validate_int("drill_every", plan.drill_every, minimum=1),
-        "drill_days": _validate_int("drill_days", plan.drill_days, minimum=1),
-        "keep_proven": plan.keep_proven,
-        "refresh_strict": plan.refresh_strict,
+        **_validate_settings(plan),
         "seal_to": "\n".join(parse_public_keys(plan.seal_to)),
         **validate_policy(plan.policy),
         **{column: validate_ping_url(getattr(plan, column), column) for column in PING_URL_FIELDS},
     }
 
 
+def _validate_settings(plan: Plan) -> dict[str, Any]:
+    columns = {name: getattr(plan, name) for name in SETTINGS}
+    for name, declared in SETTINGS.items():
+        if problem := declared.problem(columns[name]):
+            raise InvalidValue(name, f"`--{name.replace('_', '-')}` {problem}.")
+    return columns | {"drill_every": plan.drill_every or None, "drill_days": plan.drill_days or None}
+
+
 def validate_policy(policy: Policy) -> dict[str, int | None]:
     """Validate a policy and return its column values, with 0 as None. Raises `InvalidValue`."""
     found = {name: value or None for name, value in vars(policy).items()}
     for name, value in found.items():
-        _validate_int(name, value, minimum=1, maximum=MAX_BYTES if name == "keep_bytes" else MAX_COUNT)
+        maximum = MAX_BYTES if name == "keep_bytes" else MAX_COUNT
+        if value is not None and not (type(value) is int and 1 <= value <= maximum):
+            flag = f"--{name.replace('_', '-')}"
+            raise InvalidValue(name, f"`{flag}` must be a whole number from 1 to {maximum}, or omitted.")
     return found
-
-
-def _validate_int(name: str, value: int | None, *, minimum: int, maximum: int = MAX_COUNT) -> int | None:
-    if value is not None and not (type(value) is int and minimum <= value <= maximum):
-        flag = f"--{name.replace('_', '-')}"
-        raise InvalidValue(name, f"`{flag}` must be a whole number from {minimum} to {maximum}, or omitted.")
-    return value
 
 
 def _check_storages(targets: Sequence[Target], database: Database) -> None:

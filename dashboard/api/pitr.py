@@ -133,7 +133,7 @@ def enable_server(request: HttpRequest, body: EnableRequest) -> JsonResponse:
             "its settings."
         )
     try:
-        server = enable_pitr(database, settings, by=caller(request))
+        server = enable_pitr(database, settings, by=caller(request), allow_unencrypted=body.allow_unencrypted)
     except preflight.PreflightFailed as error:
         raise ApiError(409, "preflight_failed", str(error)) from error
     return JsonResponse(status_with_problems(server), status=201)
@@ -166,14 +166,13 @@ def update_pitr_server(request: HttpRequest, name: str, body: schemas.PitrUpdate
     if not server.enabled or server.database is None:
         raise Conflict(f"Point-in-time recovery is disabled for {server.name!r}. Enable it first.")
     settings = _with_changes(PitrSettings.of(server), request)
-    is_shorter = settings.keep_days < server.keep_days
-    if is_shorter:
+    if body.delete_now:
         grace.require_confirmation(server, settings, body.confirm)
-        # The API also asks if no period is lost yet.
-        effect = "A shorter retention deletes the oldest base backups and WAL."
+    if settings.keep_days < server.keep_days:
+        losses = grace.pending_deletions(server, settings)
+        effect = " ".join(losses) or "A shorter retention deletes the oldest base backups and WAL."
         require_confirmation(body.confirm, server.name, effect)
-    delete_now = is_shorter or body.delete_now
-    saved = enable_pitr(server.database, settings, by=user, delete_now=delete_now, confirm=body.confirm)
+    saved = enable_pitr(server.database, settings, by=user, delete_now=body.delete_now, confirm=body.confirm)
     return JsonResponse(status_with_problems(saved))
 
 

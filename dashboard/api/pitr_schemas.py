@@ -2,47 +2,43 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Any, Literal
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, create_model
 
 from dashboard.api.restores import Finding
 from dashboard.api.schemas import Id, RequestBody, Time
+from dashboard.resources.base import AllowUnencrypted, declaration, fields_of
+from dashboard.resources.pitr import PitrServerSettings
 from jobs.pitr.monitoring.problems import Kind
 from jobs.pitr.setup import options
 
-DEFAULTS = options.PitrSettings()
+
+def _help(setting: str) -> str:
+    return str(declaration(PitrServerSettings, setting)["description"])
 
 
-class PitrChanges(RequestBody):
+_SETTINGS: dict[str, Any] = fields_of(options.SETTINGS)
+_PlainSettings = create_model("PitrPlainSettings", __base__=RequestBody, **_SETTINGS)
+
+
+class PitrChanges(_PlainSettings):  # type: ignore[misc,valid-type]
     """The settings of a server. For one that pgbr already knows, an omitted setting keeps its value."""
 
-    keep_days: int = Field(DEFAULTS.keep_days, description="How far back the recovery window reaches.")
     recovery_settings: dict[str, str] = Field(
-        {}, description="PostgreSQL settings for the temporary server. They replace all earlier ones."
+        {}, description=f"{_help('recovery_settings')} They replace all earlier ones."
     )
-    storage: str | None = Field(None, description="An instance-wide or pgbr superuser's storage.")
-    second_storage: str | None = Field(None, description="A storage that gets a copy. Null means none.")
-    upload_seconds: int = Field(DEFAULTS.upload_seconds, description="The interval between uploads of WAL.")
-    base_backup_cron: str = Field(DEFAULTS.base_backup_cron, description="When to take full base backups.")
-    incremental_cron: str = Field(
-        DEFAULTS.incremental_cron, description="When to take incremental base backups. Empty means never."
-    )
-    drill_cron: str = Field(DEFAULTS.drill_cron, description="When to run drills. Empty means never.")
-    timezone: str = Field(DEFAULTS.timezone, description="The time zone of the schedules.")
-    allow_unlimited_wal: bool = Field(
-        False, description="Accept an unlimited max_slot_wal_keep_size, which can fill the server's disk."
-    )
+    storage: str | None = Field(None, description=_help("storage"))
+    second_storage: str | None = Field(None, description=f"{_help('second_storage')} Null means none.")
     max_retained_bytes: int = Field(
-        DEFAULTS.max_retained_bytes, description="The slot is given up if it keeps more WAL than this."
+        options.PitrSettings.max_retained_bytes, description=_help("max_retained_wal")
     )
+    allow_unencrypted: AllowUnencrypted = False
 
 
 class PitrUpdate(PitrChanges):
     confirm: str | None = Field(None, description="The server's name. Lowering `keep_days` requires it.")
-    delete_now: bool = Field(
-        False, description="With `confirm`, skip the grace period. Lowering `keep_days` implies it."
-    )
+    delete_now: bool = Field(False, description="With `confirm`, skip the grace period.")
 
 
 class PitrCheck(BaseModel):

@@ -48,7 +48,7 @@ class DatabaseName(BaseModel):
     name: str
 
 
-class SavedSchedule(ScheduleDetails):
+class SavedSchedule(ScheduleDetails):  # type: ignore[misc,valid-type]
     warnings: list[str] = Field(description="Settings that are valid but probably unintended.")
 
 

@@ -23,7 +23,7 @@ from dashboard.config.references import Key, own_rows, references, template_of
 from dashboard.config.report import ApplyReport, Change, find_differences
 from dashboard.config.retention import effective_policies, expiring_copies
 from dashboard.config.status import APPLIED, OBJECT_TYPE, startup_errors
-from dashboard.config.toml_text import without_defaults
+from dashboard.config.toml_text import format_value, without_defaults
 from dashboard.resources.pitr import PITR
 from dashboard.resources.schedules import SCHEDULES
 from dashboard.resources.teams import TEAMS
@@ -33,7 +33,6 @@ from jobs.access.roles import Role, is_team_account, owner_phrase, people, requi
 from jobs.access.teams import acting_user
 from jobs.errors import Conflict, Forbidden, InvalidValue, ServiceError
 from jobs.metadata.sql import fetch_rows
-from jobs.models.notification import EventKind, usual_kinds
 from jobs.models.pitr import PitrServer
 from jobs.pitr.setup.connection_changes import collect_notes
 from jobs.pitr.setup.grace import pending_deletions
@@ -133,15 +132,12 @@ class _Application:
             row = own_rows(resource.plural, self._user).filter(name=entry.name).first()
             if entry.key not in self._rows and row is not None:
                 self._before[entry.key] = _read_if_possible(entry, row)
-                values = self._keep_encryption(entry, row, values)
-            if row is not None:
-                values = self._keep_tunnel(entry, row, values)
-                values = self._keep_events(entry, row, values)
+                self._warn_of_kept_settings(entry)
             if row is None:
                 row = resource.create(values, by=self._user)
             elif isinstance(row, Schedule):
                 policies = effective_policies(row)
-                row = resource.update(row, self._keep_refresh_sql(entry, row, values), by=self._user)
+                row = resource.update(row, values, by=self._user)
                 if effective_policies(row) not in (policies, None):
                     self._report.expiring += expiring_copies(row)
             else:
@@ -167,51 +163,18 @@ class _Application:
         ]
         return entry.values | {"members": {name: role for name, role in members.items() if name in known}}
 
-    def _keep_tunnel(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
-        """Leave out an `ssh` that the file omits. Without its tunnel, a URL can lead to another server."""
-        table = self._document.tables[entry.resource.plural][entry.name]
-        if entry.resource.kind != "database" or "ssh" in table or not row.ssh:
-            return values
-        if entry.key not in self._rows:  # A database can be saved twice.
-            self._report.warnings.append(
-                f"{format_key(entry.key)} keeps its SSH tunnel, although the file omits ssh. Add ssh and "
-                'ssh_host_key to the file, or write ssh = "" to connect directly.'
-            )
-        omitted = {"ssh", "ssh_host_key"} - table.keys()
-        return {name: value for name, value in values.items() if name not in omitted}
-
-    def _keep_encryption(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
-        """Leave out an `encrypt_to` that the file omits, so that a restart cannot turn encryption off."""
-        table = self._document.tables[entry.resource.plural][entry.name]
-        if "encrypt_to" in table or "encrypt_to" not in values or not row.seal_to:
-            return values
-        self._report.warnings.append(
-            f"{format_key(entry.key)} stays encrypted, although the file omits encrypt_to. Add its public "
-            "keys to the file, or write encrypt_to = [] to turn encryption off."
-        )
-        return _without(values, "encrypt_to")
-
-    def _keep_events(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
-        """Leave out `events` that the file omits if the channel has all the defaults but `destructive`.
-
-        Those were the defaults of release 1.1.0, and an upgrade does not subscribe a channel to more.
-        """
-        table = self._document.tables[entry.resource.plural][entry.name]
-        if entry.resource.kind != "channel" or "events" in table:
-            return values
-        has_old_defaults = set(row.kinds) == set(usual_kinds()) - {EventKind.DESTRUCTIVE.value}
-        return _without(values, "events") if has_old_defaults else values
-
-    def _keep_refresh_sql(self, entry: Entry, row: Schedule, values: dict[str, Any]) -> dict[str, Any]:
-        """Leave out a `refresh_sql` that the file omits, so that a restart cannot turn scrubbing off."""
-        table = self._document.tables[entry.resource.plural][entry.name]
-        if "refresh_sql" in table or not (values["refresh"] and row.refresh_sql):
-            return values
-        self._report.warnings.append(
-            f"{format_key(entry.key)} keeps its SQL, although the file omits refresh_sql. Add it to the "
-            'file, or write refresh_sql = "" to refresh without scrubbing.'
-        )
-        return _without(values, "refresh_sql")
+    def _warn_of_kept_settings(self, entry: Entry) -> None:
+        """Name each omitted setting that keeps a value which a new object would not get."""
+        stored = self._before[entry.key]
+        for name in sorted(entry.resource.kept_if_omitted - entry.values.keys()):
+            default = entry.resource.settings.model_fields[name].default
+            is_implied = name == "sslmode" and stored.get(name) == "verify-full" and stored["ca_certificate"]
+            if stored.get(name) and stored[name] != default and not is_implied:
+                reset = format_value(0 if default is None else default)
+                self._report.warnings.append(
+                    f"{format_key((*entry.key, name))} keeps its value, although the file omits it. "
+                    f"Add it to the file, or write {name} = {reset} to reset it."
+                )
 
     def _unknown_database(self, name: str) -> str:
         names = own_rows("databases", self._user).values_list("name", flat=True)

@@ -36,7 +36,10 @@ OMISSION_HINTS = {
 
 @dataclass(frozen=True)
 class Entry:
-    """One object in a file. `values` has every setting, with secrets read and defaults filled in."""
+    """One object in a file. `values` has its settings, with secrets read and defaults filled in.
+
+    It lacks the omitted settings that are in `Resource.kept_if_omitted`.
+    """
 
     resource: Resource[Any]
     name: str
@@ -113,7 +116,8 @@ def _read_settings(
         rest = {setting: value for setting, value in values.items() if setting not in rejected}
         rest["name"] = name
         try:
-            return parse_settings(resource.settings, rest).model_dump(mode="json") | rest, problems
+            parsed = parse_settings(resource.settings, rest)
+            return parsed.model_dump(mode="json", exclude=set(resource.kept_if_omitted)) | rest, problems
         except InvalidValue as error:
             setting = error.field.partition(".")[0]
             if setting in rest or not (setting in rejected or has_unknown_key):

@@ -47,7 +47,12 @@ def export_account(user: User) -> Export:
     generated: list[str] = []
     for resource in ORDER:
         for row in sorted(own_rows(resource.plural, user), key=lambda row: row.name):
-            values = without_defaults(resource.settings, resource.read(row))
+            stored = resource.read(row)
+            values = without_defaults(resource.settings, stored)
+            # Omitting one of these would not give it this value in every instance.
+            for key in sorted(resource.kept_if_omitted - values.keys()):
+                if stored[key]:
+                    values[key] = stored[key]
             del values["name"]
             tables[resource.plural, row.name] = values
             if "ssh_key" in values and is_generated(values["ssh_key"]):  # Nobody could set its variable.

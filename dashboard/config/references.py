@@ -39,11 +39,11 @@ def references(key: Key, values: Mapping[str, Any]) -> set[Key]:
     found: set[Key] = set()
     match own_section:
         case "databases":
-            found.add(("storages", values["storage"]))
+            found.add(("storages", values.get("storage", "")))
             found.add(template_of(key, values))
         case "schedules":
             found.add(("databases", values["database"]))
-            for storage in values["storages"]:
+            for storage in values.get("storages", ()):
                 name = storage if isinstance(storage, str) else storage["name"]
                 found.add(("storages", name))
             found.add(("databases", values["refresh"]))
@@ -53,7 +53,7 @@ def references(key: Key, values: Mapping[str, Any]) -> set[Key]:
                     found.add((section, name))
         case "pitr":
             found.add(("storages", values["storage"]))
-            found.add(("storages", values["second_storage"]))
+            found.add(("storages", values.get("second_storage", "")))
             found.add(("databases", values["database"] or own_name))
     return {(section, name) for section, name in found if name}
 

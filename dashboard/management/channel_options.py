@@ -14,7 +14,6 @@ from dashboard.management.secret_input import STDIN, read_secret
 from dashboard.management.text import printable
 from dashboard.resources.channels import CHANNELS
 from jobs.models import NotificationTarget
-from jobs.models.notification import Channel, EventKind
 from pgbr.util.http import RequestFailed
 
 
@@ -22,7 +21,7 @@ class ChannelCommand(SettingsCommand):
     resource = CHANNELS
 
     def add_channel_options(self, parser: CommandParser) -> None:
-        add_setting(parser, "--type", "type", choices=Channel.values, help="the type of channel")
+        self.offer(parser, "type", help="the type of channel")  # `add_channel` infers it from the address.
         add_setting(
             parser,
             "--address",
@@ -40,17 +39,9 @@ class ChannelCommand(SettingsCommand):
             metavar="PATH|-",
             help="file that contains a webhook's signing secret (default: generate one and print it once)",
         )
-        add_setting(
-            parser,
-            "--event",
-            "events",
-            action="append",
-            choices=EventKind.values,
-            help="notify about this event; repeatable (default: all except success and mass_change)",
-        )
-        for kind in ("database", "schedule"):
-            text = f"notify only about this {kind}; repeatable"
-            add_setting(parser, f"--{kind}", f"{kind}s", action="append", metavar="NAME", help=text)
+        self.offer(parser, "events", "--event")
+        self.offer(parser, "databases", "--database", metavar="NAME")
+        self.offer(parser, "schedules", "--schedule", metavar="NAME")
         parser.add_argument(
             "--test",
             action="store_true",

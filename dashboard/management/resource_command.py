@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from abc import ABC, abstractmethod
-from argparse import SUPPRESS, _ActionsContainer
+from argparse import SUPPRESS, BooleanOptionalAction, _ActionsContainer
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
@@ -15,7 +16,7 @@ from django.db import transaction
 from dashboard.management.base import Refused, UserCommand, add_yes_option
 from dashboard.management.secret_input import STDIN
 from dashboard.management.text import format_table, printable
-from dashboard.resources.base import Resource
+from dashboard.resources.base import Resource, Settings, declaration
 from jobs.access.roles import Role, owner_label, require_role
 from jobs.errors import InvalidValue
 from jobs.pitr.setup.connection_changes import collect_notes
@@ -23,11 +24,64 @@ from pgbr.invocation import command
 from pgbr.util.references import Reference, render
 
 SETTING_PREFIX = "set:"  # Followed by a setting's dotted name, this is the `dest` of the option that sets it.
+ARGUMENTS_BY_TYPE: dict[str, dict[str, Any]] = {
+    "boolean": {"action": BooleanOptionalAction},
+    "integer": {"type": int, "metavar": "N"},
+    "number": {"type": float, "metavar": "N"},
+    "array": {"action": "append"},
+    "string": {},
+}
 
 
 def add_setting(parser: _ActionsContainer, flag: str, setting: str, **kwargs: Any) -> None:
     """Add an option that gives the value of `setting`. It is absent from the result unless it is given."""
     parser.add_argument(flag, dest=SETTING_PREFIX + setting, default=SUPPRESS, **kwargs)
+
+
+def add_declared(
+    parser: _ActionsContainer,
+    model: type[Settings],
+    setting: str,
+    flag: str = "",
+    note: str = "",
+    **kwargs: Any,
+) -> None:
+    """Add an option with the type, default and help that `model` declares for a setting.
+
+    The flag of `keep.daily` is `--keep-daily`, unless another is given. `note` is added to the help.
+    """
+    declared = declaration(model, setting)
+    sentences = [declared["description"], note]
+    if default := declared.get("default"):
+        sentences.append(f"Default: {'on' if default is True else json.dumps(default)}.")
+    if declared["type"] == "array":
+        sentences.append("Repeatable.")
+    found = dict(ARGUMENTS_BY_TYPE[declared["type"]])
+    if choices := declared.get("items", declared).get("enum"):
+        found["choices"] = [choice for choice in choices if choice]
+    found["help"] = " ".join(filter(None, sentences))
+    add_setting(parser, flag or "--" + re.sub(r"[._]", "-", setting), setting, **found | kwargs)
+
+
+def given_values(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values of the options of `add_setting` that were given, by setting."""
+    return {
+        dest.removeprefix(SETTING_PREFIX): value
+        for dest, value in options.items()
+        if dest.startswith(SETTING_PREFIX)
+    }
+
+
+def nested(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Turn values with dotted names, such as `keep.daily`, into tables."""
+    values: dict[str, Any] = {}
+    for setting, value in given.items():
+        table, _, key = setting.partition(".")
+        if key:
+            values.setdefault(table, {})[key] = value
+        else:
+            values[setting] = value
+    return values
 
 
 def add_enabled_options(parser: CommandParser, kind: str) -> None:
@@ -111,9 +165,13 @@ class SettingsCommand(ResourceCommand):
         self.flags = {"name": "NAME"} | {
             action.dest.removeprefix(SETTING_PREFIX): action.option_strings[0]
             for action in reversed(parser._actions)
-            if action.dest.startswith(SETTING_PREFIX) and action.help != SUPPRESS
+            if action.dest.startswith(SETTING_PREFIX)
         }
         return parser
+
+    def offer(self, parser: _ActionsContainer, setting: str, flag: str = "", **kwargs: Any) -> None:
+        """Add the option for one of the resource's settings. See `add_declared`."""
+        add_declared(parser, self.resource.settings, setting, flag, **kwargs)
 
     @abstractmethod
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
@@ -122,11 +180,7 @@ class SettingsCommand(ResourceCommand):
     def handle(self, **options: Any) -> None:
         user = self.acting_user(options)
         require_role(user, Role.ADMIN)  # Refuse before prompting for a secret.
-        given = {
-            dest.removeprefix(SETTING_PREFIX): value
-            for dest, value in options.items()
-            if dest.startswith(SETTING_PREFIX)
-        }
+        given = given_values(options)
         readers = [self.flags[name] for name, value in given.items() if value == STDIN]
         if len(readers) > 1:
             raise Refused(f"Only one of {' and '.join(readers)} can read stdin. Use a file for the others.")
@@ -168,7 +222,7 @@ class EditCommand(SettingsCommand):
             action="append",
             default=[],
             metavar="OPTION",
-            help=f"reset an option to its default, as in `--unset {self.unset_example}`; repeatable",
+            help=f"remove an option, as in `--unset {self.unset_example}`; repeatable",
         )
         super().add_arguments(parser)
 
@@ -181,7 +235,7 @@ class EditCommand(SettingsCommand):
         for setting in [*unset, *given]:
             name, _, key = setting.partition(".")
             if not key:
-                changes[name] = given.get(name, self.resource.settings.model_fields[name].default)
+                changes[name] = given[name] if name in given else self.unset_value(name)
                 continue
             if name not in changes:
                 changes[name] = dict(self.resource.read(row)[name])
@@ -190,6 +244,9 @@ class EditCommand(SettingsCommand):
             else:
                 changes[name].pop(key, None)
         return changes
+
+    def unset_value(self, setting: str) -> Any:
+        return self.resource.settings.model_fields[setting].default
 
     def report(self, row: Any, summary: str, options: Mapping[str, Any]) -> None:
         self.warn_if_managed(row, "overwrite this change")

@@ -7,15 +7,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from difflib import get_close_matches
-from typing import Any, Generic, TypeVar
+from functools import cache
+from typing import Annotated, Any, Generic, TypeVar, cast
 
 from django.contrib.auth.models import User
 from django.db import IntegrityError, models
 from psycopg.errors import UniqueViolation
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from jobs.errors import Conflict, InvalidValue, NotFound
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.util.declared import Setting
 from pgbr.util.text import UNSTORABLE
 
 Row = TypeVar("Row", bound=models.Model)
@@ -46,6 +48,41 @@ class Settings(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True)
 
 
+# It confirms one change, and is not stored.
+AllowUnencrypted = Annotated[
+    bool,
+    Field(
+        title="Allow unencrypted backups", description="Accept a storage that ends the backups' encryption."
+    ),
+]
+
+
+def fields_of(declared: Mapping[str, Setting]) -> dict[str, Any]:
+    """Return a dataclass's declared settings as arguments of `create_model`, under their public names."""
+    found = {}
+    for name, setting in declared.items():
+        low, high = setting.limits or (None, None)
+        value_type: Any = Annotated[setting.value_type, Field(ge=low, le=high)]
+        field = Field(setting.default, title=setting.label, description=setting.help)
+        found[setting.key or name] = (value_type | None if setting.nullable else value_type, field)
+    return found
+
+
+def declaration(model: type[BaseModel], setting: str) -> dict[str, Any]:
+    """Return the JSON schema of a setting such as `keep.daily`: its type, default, limits, label and help."""
+    table, _, key = setting.partition(".")
+    if key:
+        return declaration(cast(type[BaseModel], model.model_fields[table].annotation), key)
+    schema = _properties(model)[setting]
+    first_type, *_ = schema.get("anyOf", [{}])  # The others are None, or another way to write the value.
+    return cast(dict[str, Any], first_type | schema)
+
+
+@cache
+def _properties(model: type[BaseModel]) -> Any:
+    return model.model_json_schema()["properties"]
+
+
 class Resource(ABC, Generic[Row]):
     """One kind of configurable object.
 
@@ -59,6 +96,8 @@ class Resource(ABC, Generic[Row]):
     settings: type[Settings]
     secrets: frozenset[str]  # top-level string settings that are write-only
     details: type[BaseModel]  # the schema of `describe`
+    # The settings that keep their stored values if a file omits them, so that no restart weakens anything.
+    kept_if_omitted: frozenset[str] = frozenset()
 
     @abstractmethod
     def visible(self, user: User) -> models.QuerySet[Row]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Literal, cast
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -17,7 +17,7 @@ from jobs.access.roles import Role, require_all_databases, require_role, visible
 from jobs.access.secrets import decrypt
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database, NotificationTarget
-from jobs.models.notification import Channel, EventKind, usual_kinds
+from jobs.models.notification import Channel, EventKind, default_kinds
 from jobs.notifications import channel_settings
 from jobs.notifications.channel_senders import format_address
 from jobs.notifications.channel_settings import AUDITED_FIELDS, MAX_ADDRESS_CHARS, MAX_SECRET_CHARS
@@ -44,24 +44,31 @@ MAX_SUBJECTS = 10_000
 
 class ChannelSettings(Settings):
     name: str = Field(min_length=1, max_length=100)
-    type: ChannelType = "email"
+    type: ChannelType = Field("email", title="Type", description="How notifications are sent.")
     address: str = Field(
-        max_length=MAX_ADDRESS_CHARS, description="An email address, a webhook URL or an Apprise URL."
+        max_length=MAX_ADDRESS_CHARS,
+        title="Email address or URL",
+        description="An email address, a webhook URL, or an Apprise URL such as ntfys://ntfy.sh/topic.",
     )
     secret: str = Field(
         "",
         max_length=MAX_SECRET_CHARS,
-        description="Signs a webhook's requests. Default: pgbr generates one, shows it once and keeps it.",
+        title="Webhook secret",
+        description="Signs a webhook's requests. Default: pgbr generates one and shows it once.",
     )
-    enabled: bool = True
-    events: list[Event] = Field(
-        cast(Any, usual_kinds()), max_length=100, description="Default: all except success and mass_change."
+    enabled: bool = Field(
+        True, title="Enabled", description="Events that occur while the channel is disabled are never sent."
+    )
+    events: Annotated[list[Event], Field(max_length=100)] | None = Field(
+        None,
+        title="Notify when",
+        description="The events to notify about. Default: all that the owner may receive, except success.",
     )
     databases: list[str] = Field(
-        [], max_length=MAX_SUBJECTS, description="Notify only about these databases and `schedules`."
+        [], max_length=MAX_SUBJECTS, description="Notify only about the selected databases and schedules."
     )
     schedules: list[str] = Field(
-        [], max_length=MAX_SUBJECTS, description="Notify only about these schedules and `databases`."
+        [], max_length=MAX_SUBJECTS, description="Notify only about the selected schedules and databases."
     )
     limit_if_empty: bool = Field(
         False,
@@ -198,7 +205,8 @@ def _save(row: NotificationTarget, given: ChannelSettings, by: User) -> Notifica
 
 def _columns(row: NotificationTarget, given: ChannelSettings) -> dict[str, Any]:
     """Return the values to store. A list that means the same as the stored one is left as it is."""
-    if not given.events:
+    events = default_kinds(row.user) if given.events is None else given.events
+    if not events:
         raise InvalidValue("events", "List at least one event, or disable the channel.")
     stored = _public_settings(row)
     same_subjects = all(set(getattr(given, key)) == set(stored[key]) for key in SUBJECTS)
@@ -208,7 +216,7 @@ def _columns(row: NotificationTarget, given: ChannelSettings) -> dict[str, Any]:
         "name": channel_settings.validate_name(given.name, row.user, row),
         "channel": given.type,
         "enabled": given.enabled,
-        "kinds": row.kinds if set(given.events) == set(row.kinds) else _in_order(given.events),
+        "kinds": row.kinds if set(events) == set(row.kinds) else _in_order(events),
         "chosen": row.chosen if same_subjects else _subject_ids(row.user, given),
     }
 

@@ -12,6 +12,7 @@ from django.db.models import OuterRef, QuerySet, Subquery
 from pydantic import BaseModel, Field
 
 from dashboard.resources.base import (
+    AllowUnencrypted,
     Resource,
     Settings,
     current_row,
@@ -22,6 +23,7 @@ from dashboard.resources.base import (
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role, token_of, visible_to
 from jobs.catalog.backup_queries import annotate_backups
+from jobs.catalog.storages import find_default_storage
 from jobs.databases import editing
 from jobs.databases.conninfo import (
     last_check_failure,
@@ -53,24 +55,46 @@ SETTING_NAMES = LIMIT_NAMES | {name: f"discovery.{public}" for name, public in D
 class DiscoverySettings(Settings):
     """Auto-discovery of the other databases on the same server."""
 
-    enabled: bool = Field(default=False, description="Add new databases on this server within an hour.")
+    enabled: bool = Field(
+        False,
+        title="Auto-discovery",
+        description="Add new databases on this server within an hour, and report those that disappear.",
+    )
     include: list[str] = Field(
-        default=[], description="Add only databases that match a pattern, such as shop_*."
+        [],
+        title="Include databases",
+        description="Add only databases that match a case-sensitive pattern, such as shop_*.",
     )
-    exclude: list[str] = Field(default=[], description="Skip databases that match one of these patterns.")
+    exclude: list[str] = Field(
+        [], title="Exclude databases", description="Skip databases that match a pattern."
+    )
     schedule: str = Field(
-        default="", max_length=100, description="The schedule that is copied for each discovered database."
+        "",
+        max_length=100,
+        title="Schedule to copy",
+        description="Each database that is added from now on gets a copy of this schedule, for full backups.",
     )
+
+
+def _limit(name: str, label: str, description: str) -> Any:
+    *_, least, most = editing.LIMITS[name]
+    return Field(None, ge=least, le=most, title=label, description=f"{description} Default: no limit.")
 
 
 class PublicDatabaseSettings(Settings):
     name: str = Field(min_length=1, max_length=100, description="The database's name in pgbr.")
     sslmode: Literal["", "disable", "prefer", "require", "verify-ca", "verify-full"] = Field(
-        "", description="The TLS mode. Default: the mode in the URL."
+        "",
+        title="TLS mode",
+        description="The TLS mode. Default: that of the URL, or verify-full with a CA certificate.",
     )
-    ca_certificate: str = Field("", description="The CA that signed the server's certificate, as PEM.")
+    ca_certificate: str = Field(
+        "", title="CA certificate", description="The CA that signed the server's certificate, as PEM."
+    )
     client_certificate: str = Field(
-        "", description="The client certificate, as PEM. Clearing it also removes the client key."
+        "",
+        title="Client certificate",
+        description="The client certificate, as PEM. Clearing it also removes the client key.",
     )
     ssh: str = Field(
         "",
@@ -84,26 +108,33 @@ class PublicDatabaseSettings(Settings):
         description="The SSH server's fingerprint (`SHA256:...`). A tunnel requires it.",
     )
     storage: str = Field(
-        "", max_length=100, description="The name of the storage for backups. Default: the default storage."
+        "",
+        max_length=100,
+        title="Storage",
+        description="The storage for backups, unless a schedule has its own.",
     )
-    protected: bool = Field(False, description="Block all restores and migrations into this database.")
+    protected: bool = Field(
+        False, title="Protected", description="Block all restores and migrations into this database."
+    )
     target_only: bool = Field(
-        False, description="It only receives restores or migrations, so it needs no backups."
+        False,
+        title="Only a target",
+        description="It only receives restores or migrations, so it needs no backups.",
     )
-    time_limit_minutes: float | None = Field(
-        None,
-        allow_inf_nan=False,
-        description="A backup that runs longer is stopped and fails. Default: no limit.",
+    time_limit_minutes: float | None = _limit(
+        "max_minutes", "Time limit (minutes)", "A backup that runs longer is stopped and fails."
     )
-    bandwidth_limit_mb: float | None = Field(
-        None,
-        allow_inf_nan=False,
-        description="The maximum rate at which a backup reads, in MB per second. Default: no limit.",
+    bandwidth_limit_mb: float | None = _limit(
+        "max_rate", "Bandwidth limit (MB/s)", "The maximum rate at which a backup reads, in MB per second."
     )
-    concurrency_limit: int | None = Field(
-        None, description="The maximum number of concurrent dumps on this server. Default: no limit."
+    concurrency_limit: int | None = _limit(
+        "max_parallel",
+        "Concurrency limit",
+        "The maximum number of concurrent dumps on this server, among databases that have a limit.",
     )
-    discovery: DiscoverySettings = Field(DiscoverySettings(), description="Database auto-discovery.")
+    discovery: DiscoverySettings = Field(
+        DiscoverySettings.model_construct(), description="Database auto-discovery."
+    )
 
 
 class DatabaseSettings(PublicDatabaseSettings):
@@ -120,6 +151,7 @@ class DatabaseSettings(PublicDatabaseSettings):
         "",
         description="The tunnel's private key, without a passphrase. Default: the stored key, or a new one.",
     )
+    allow_unencrypted: AllowUnencrypted = False
 
 
 class LastBackup(BaseModel):
@@ -166,6 +198,9 @@ class Databases(Resource[Database]):
     secrets = frozenset(editing.SECRETS)
     details = DatabaseDetails
     test_result = ConnectionTest
+    kept_if_omitted = frozenset(
+        {"protected", "target_only", "storage", "sslmode", *editing.CERTIFICATES, "ssh", "ssh_host_key"}
+    )
 
     def visible(self, user: User) -> QuerySet[Database]:
         return _with_status(visible_to(user, Database.objects.all()))
@@ -236,7 +271,10 @@ class Databases(Resource[Database]):
             raise
         may_reuse = token_of(by) is None or bool(values.get("url"))
         try:
-            row = save_database(editing.DatabaseChange(row, values, by=by, may_reuse_password=may_reuse))
+            change = editing.DatabaseChange(
+                row, values, by=by, may_reuse_password=may_reuse, default_storage=find_default_storage()
+            )
+            row = save_database(change)
         except InvalidValue as error:
             error.field = SETTING_NAMES.get(error.field, error.field)
             raise

@@ -22,6 +22,7 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
         for flag in ("mode", "preset", "staged", "into", "at", "slot-dropped", "allow-unlimited-wal")
     },
 }
+REQUEST_FIELDS["allow-unencrypted"] = "allow_unencrypted"
 FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
 FIELDS |= {flag: name for name, flag in FLAGS.items()}
 FIELDS |= {"search": "search", "match-underscores": "match_underscores"}

@@ -3,45 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import QuerySet
-from pydantic import Field
+from pydantic import Field, create_model
 
-from dashboard.resources.base import Resource, Settings, parse_settings
-from jobs.errors import Conflict, InvalidValue
+from dashboard.resources.base import AllowUnencrypted, Resource, Settings, fields_of, parse_settings
+from jobs.access.names import refuse_url_as_name
+from jobs.errors import Conflict, InvalidValue, as_invalid_value
 from jobs.models import Database
-from jobs.models.pitr import (
-    DEFAULT_BASE_BACKUP_CRON,
-    DEFAULT_DRILL_CRON,
-    DEFAULT_KEEP_DAYS,
-    DEFAULT_UPLOAD_SECONDS,
-    PitrServer,
-)
+from jobs.models.pitr import PitrServer
 from jobs.pitr.servers import find_server, require_superuser, server_for
 from jobs.pitr.setup.connection_changes import connect_through, disable_on_commit
-from jobs.pitr.setup.options import MAX_KEEP_DAYS, PitrSettings, default_storage_for, find_allowed_storage
+from jobs.pitr.setup.options import SETTINGS, PitrSettings, default_storage_for, find_allowed_storage
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.text import parse_bytes
 from schedules.pitr_schedules import enable_pitr
 
 SIZE_UNITS = {"TiB": 2**40, "TB": 10**12, "GiB": 2**30, "GB": 10**9, "MiB": 2**20, "MB": 10**6, "B": 1}
-SAME_NAMES = {
-    "keep_days",
-    "base_backup_cron",
-    "incremental_cron",
-    "drill_cron",
-    "upload_seconds",
-    "timezone",
-    "allow_unlimited_wal",
-    "recovery_settings",
-}
 
 
-class PitrServerSettings(Settings):
-    """Point-in-time recovery for the whole server that a database is on."""
+def _exact_size(count: int) -> str:
+    return next(f"{count // size}{unit}" for unit, size in SIZE_UNITS.items() if count % size == 0)
+
+
+class _ConvertedSettings(Settings):
+    """The settings that have another form in `PitrSettings`. That class declares the others."""
 
     name: str = Field(min_length=1, max_length=100, description="The server's name in pgbr.")
     database: str = Field(
@@ -50,36 +40,30 @@ class PitrServerSettings(Settings):
     storage: str = Field(
         "",
         max_length=100,
+        title="Storage",
         description="An instance-wide or pgbr superuser's storage. It cannot be changed while enabled. "
         "Default: the database's storage.",
     )
     second_storage: str = Field(
-        "", max_length=100, description="Another such storage, which gets a copy of base backups and WAL."
+        "",
+        max_length=100,
+        title="Second storage",
+        description="Another such storage, which gets a copy of base backups and WAL.",
     )
-    upload_seconds: int = Field(
-        DEFAULT_UPLOAD_SECONDS, description="The interval between uploads of new WAL, from 1 to 3600."
-    )
-    keep_days: int = Field(
-        DEFAULT_KEEP_DAYS, ge=1, le=MAX_KEEP_DAYS, description="The days that stay recoverable."
-    )
-    base_backup_cron: str = Field(DEFAULT_BASE_BACKUP_CRON, description="When to take full base backups.")
-    incremental_cron: str | None = Field(
-        None,
-        description='When to take incremental base backups. Write "" for never. Default: unchanged, or '
-        "Monday to Saturday at 02:00 for a new server.",
-    )
-    drill_cron: str = Field(DEFAULT_DRILL_CRON, description='When to run drills. Write "" for never.')
-    timezone: str = Field("UTC", description="The time zone of the schedules.")
-    allow_unlimited_wal: bool = Field(
-        False, description="Accept an unlimited `max_slot_wal_keep_size`, which can fill the server's disk."
-    )
-    max_retained_wal: int | str = Field(
-        "10GiB", description="The slot is given up when it keeps more WAL than this on the server."
+    allow_unencrypted: AllowUnencrypted = False
+    max_retained_wal: str | int = Field(
+        _exact_size(PitrSettings.max_retained_bytes),
+        title="Limit on retained WAL",
+        description="If the slot keeps more WAL than this on the server, pgbr drops it, which ends the "
+        "recovery window.",
     )
     recovery_settings: dict[str, str] = Field(
-        {},
-        description="PostgreSQL settings for the temporary server, such as `shared_preload_libraries`.",
+        {}, description="PostgreSQL settings for the temporary server, such as `shared_preload_libraries`."
     )
+
+
+PitrServerSettings = create_model("PitrServerSettings", __base__=_ConvertedSettings, **fields_of(SETTINGS))
+SAME_NAMES = {*SETTINGS, "recovery_settings"}
 
 
 class PitrServers(Resource[PitrServer]):
@@ -87,6 +71,7 @@ class PitrServers(Resource[PitrServer]):
     plural = "pitr"
     settings = details = PitrServerSettings
     secrets = frozenset[str]()
+    kept_if_omitted = frozenset({"keep_days", "second_storage", "incremental_cron", "max_retained_wal"})
 
     def visible(self, user: User) -> QuerySet[PitrServer]:
         """Return the enabled servers. A disabled one is stored data, not configuration."""
@@ -114,6 +99,7 @@ class PitrServers(Resource[PitrServer]):
     def create(self, values: Mapping[str, Any], *, by: User) -> PitrServer:
         require_superuser(by)
         given = parse_settings(PitrServerSettings, values)
+        refuse_url_as_name(given.name)
         if given.name != given.name.strip() or not given.name.isprintable():
             raise InvalidValue("name", "Use printable characters, without spaces at the start or end.")
         database = _database(given, by)
@@ -140,7 +126,7 @@ class PitrServers(Resource[PitrServer]):
         disable_on_commit(row, by=by)
 
 
-def _database(given: PitrServerSettings, by: User) -> Database:
+def _database(given: _ConvertedSettings, by: User) -> Database:
     name = given.database or given.name
     found = Database.objects.filter(user=by, name=name).first()
     if found is None:
@@ -148,29 +134,30 @@ def _database(given: PitrServerSettings, by: User) -> Database:
     return found
 
 
-def _enable(database: Database, given: PitrServerSettings, by: User) -> PitrServer:
+def _enable(database: Database, given: _ConvertedSettings, by: User) -> PitrServer:
+    """Save the given settings. A server that pgbr already knows keeps the others."""
+    values = given.model_dump(include=SAME_NAMES & given.model_fields_set)
+    values["storage"] = find_allowed_storage(given.storage, by) if given.storage else None
+    if "second_storage" in given.model_fields_set:
+        name = given.second_storage
+        values["second_storage"] = find_allowed_storage(name, by, "second_storage") if name else None
+    if "max_retained_wal" in given.model_fields_set:
+        with as_invalid_value("max_retained_wal", ValueError):
+            values["max_retained_bytes"] = parse_bytes(str(given.max_retained_wal))
+    settings = replace(PitrSettings.defaults_for(server_for(database)), **values)
     try:
-        limit = parse_bytes(str(given.max_retained_wal))
-    except ValueError as error:
-        raise InvalidValue("max_retained_wal", str(error)) from None
-    storage = find_allowed_storage(given.storage, by) if given.storage else None
-    second = (
-        find_allowed_storage(given.second_storage, by, "second_storage") if given.second_storage else None
-    )
-    values = given.model_dump(include=SAME_NAMES)
-    if given.incremental_cron is None:  # A file from before this setting must not turn it on.
-        values["incremental_cron"] = PitrSettings.defaults_for(server_for(database)).incremental_cron
-    settings = PitrSettings(**values, storage=storage, second_storage=second, max_retained_bytes=limit)
-    try:
-        return enable_pitr(database, settings, by=by, connect=False, name=given.name)
+        return enable_pitr(
+            database,
+            settings,
+            by=by,
+            connect=False,
+            name=given.name,
+            allow_unencrypted=given.allow_unencrypted,
+        )
     except InvalidConninfo as error:
         raise InvalidValue("database", str(error)) from None
     except InvalidValue as error:
         raise InvalidValue(error.field.replace("_bytes", "_wal"), str(error)) from None
-
-
-def _exact_size(count: int) -> str:
-    return next(f"{count // size}{unit}" for unit, size in SIZE_UNITS.items() if count % size == 0)
 
 
 PITR = PitrServers()

@@ -11,9 +11,17 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import QuerySet
-from pydantic import BaseModel, BeforeValidator, Field
+from pydantic import BaseModel, BeforeValidator, Field, create_model
 
-from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings, storable_name
+from dashboard.resources.base import (
+    SETTING_NAME,
+    AllowUnencrypted,
+    Resource,
+    Settings,
+    fields_of,
+    parse_settings,
+    storable_name,
+)
 from dashboard.resources.field_names import FIELDS
 from jobs.access.roles import Role, require_role, visible_to
 from jobs.errors import Conflict, InvalidValue, NotFound, as_invalid_value
@@ -35,7 +43,6 @@ from schedules.spec import (
     MAX_BYTES,
     MAX_COUNT,
     MAX_NAME_CHARS,
-    MAX_RERUNS,
     MAX_STORAGES,
     MAX_URL_CHARS,
     Plan,
@@ -44,6 +51,7 @@ from schedules.spec import (
 )
 
 PING_COLUMNS = {f"health_check_{kind}": f"ping_{kind}_url" for kind in PingKind.values}
+PLAIN_COLUMNS = {declared.key or column: column for column, declared in spec.SETTINGS.items()}
 SETTING_OF_COLUMN = {column: name for name, column in PING_COLUMNS.items()}
 MAX_CRON_CHARS, MAX_RECIPIENTS = 1000, 100  # The expression may come with a prefix and a comment.
 
@@ -68,18 +76,22 @@ Size = Annotated[Bytes, BeforeValidator(_size_in_bytes, json_schema_input_type=B
 Url = Annotated[str, Field(max_length=MAX_URL_CHARS)]
 
 
+def _rule(label: str, description: str) -> Any:
+    return Field(None, title=label, description=description)
+
+
 class Retention(Settings):
     """Retention rules. A backup is kept if any rule keeps it. Without rules, all backups are kept."""
 
-    last: Count | None = Field(default=None, description="Keep the newest N backups.")
-    days: Count | None = Field(default=None, description="Keep all backups from the last N days.")
-    hourly: Count | None = Field(default=None, description="Keep the newest backup of each of N hours.")
-    daily: Count | None = Field(default=None, description="Keep the newest backup of each of N days.")
-    weekly: Count | None = Field(default=None, description="Keep the newest backup of each of N weeks.")
-    monthly: Count | None = Field(default=None, description="Keep the newest backup of each of N months.")
-    yearly: Count | None = Field(default=None, description="Keep the newest backup of each of N years.")
-    bytes: Size | None = Field(
-        default=None, description='The size limit, in bytes or as a string such as "50GB".'
+    last: Count | None = _rule("Keep last N", "Keep the newest N backups.")
+    days: Count | None = _rule("Keep within N days", "Keep all backups from the last N days.")
+    hourly: Count | None = _rule("Hourly", "Keep the newest backup of each of N hours.")
+    daily: Count | None = _rule("Daily", "Keep the newest backup of each of N days.")
+    weekly: Count | None = _rule("Weekly", "Keep the newest backup of each of N weeks.")
+    monthly: Count | None = _rule("Monthly", "Keep the newest backup of each of N months.")
+    yearly: Count | None = _rule("Yearly", "Keep the newest backup of each of N years.")
+    bytes: Size | None = _rule(
+        "Size limit", "Delete the oldest backups until all fit in a size such as 50GB."
     )
 
     def policy(self) -> Policy:
@@ -98,44 +110,59 @@ StorageEntry = Annotated[
 ]
 
 
-class ScheduleSettings(Settings):
+class _ConvertedSettings(Settings):
+    """The settings that have another form in a `Plan`. That class declares the others."""
+
     name: Name
     database: Name = Field(description="The database to back up. It cannot be changed.")
-    cron: str = Field(max_length=MAX_CRON_CHARS, description='Such as "30 2 * * *", or "@daily".')
-    timezone: Name = Field("UTC", description="An IANA name, such as Europe/Berlin.")
-    enabled: bool = True
-    skip_missed: bool = Field(False, description="Skip the catch-up run after downtime.")
-    skip_overlap: bool = Field(False, description="Skip a run if the previous one is queued or running.")
-    rerun_failed: int = Field(
-        0, ge=0, le=MAX_RERUNS, description=f"Re-runs after a transient failure, at most {MAX_RERUNS}."
+    cron: str = Field(
+        max_length=MAX_CRON_CHARS, description='A cron expression, such as "30 2 * * *" or "@daily".'
     )
-    give_way: bool = Field(
-        False, description="Stop and re-run a backup that blocks other sessions. Needs `rerun_failed`."
+    timezone: Name = Field(Plan.timezone, description="A time zone, such as Europe/Berlin.")
+    enabled: bool = Field(
+        Plan.enabled, title="Enabled", description="A disabled schedule runs only when started manually."
+    )
+    skip_overlap: bool = Field(
+        Plan.overlap == "skip",
+        title="Skip overlapping runs",
+        description="Skip a run if the previous one is still queued or running.",
     )
     options: dict[str, Any] = Field({}, description='Dump options, such as {"exclude_tables": ["logs"]}.')
     keep: Retention = Retention()
-    keep_tested: bool = Field(False, description="Always keep the newest backup that passed a drill.")
-    keep_failed: Annotated[int, Field(ge=0, le=MAX_COUNT)] | None = Field(
-        None, description="Failed and cancelled runs to keep with their logs. Default: all."
-    )
     storages: list[StorageEntry] = Field(
         [],
         max_length=MAX_STORAGES,
-        description="Backups are written to the first and copied to the others. Default: the database's.",
+        description="Backups are written to the first storage and copied to the others. Default: the "
+        "database's.",
     )
-    drill_every: Count | None = Field(None, description="Run a drill every N backups.")
-    drill_days: Count | None = Field(None, description="Run a drill every N days.")
     encrypt_to: list[Annotated[str, Field(max_length=200)]] = Field(
-        [], max_length=MAX_RECIPIENTS, description="Public age keys, in addition to the storages' keys."
+        [],
+        max_length=MAX_RECIPIENTS,
+        title="Encryption recipients",
+        description="Public age keys (age1…), in addition to the storages' keys.",
     )
-    health_check_start: Url = Field("", description="The URL to call when a backup starts.")
-    health_check_success: Url = Field("", description="The URL to call when a backup succeeds.")
-    health_check_failure: Url = Field("", description="The URL to call when a backup fails.")
+    allow_unencrypted: AllowUnencrypted = False
+    health_check_start: Url = Field(
+        "", title="Start URL", description="The URL to call when a backup starts."
+    )
+    health_check_success: Url = Field(
+        "", title="Success URL", description="The URL to call when a backup succeeds."
+    )
+    health_check_failure: Url = Field(
+        "", title="Failure URL", description="The URL to call when a backup fails or is cancelled."
+    )
     refresh: str = Field(
-        "", max_length=MAX_NAME_CHARS, description="The database that each new backup replaces."
+        "",
+        max_length=MAX_NAME_CHARS,
+        title="Database to refresh",
+        description="The database that each new backup replaces.",
     )
-    refresh_sql: str = Field("", description="SQL to run before the swap, such as to scrub personal data.")
-    refresh_strict: bool = Field(False, description="Fail if tables or columns are newer than that SQL.")
+    refresh_sql: str = Field(
+        "", title="Refresh SQL", description="SQL to run before the swap, such as to scrub personal data."
+    )
+
+
+ScheduleSettings = create_model("ScheduleSettings", __base__=_ConvertedSettings, **fields_of(spec.SETTINGS))
 
 
 class ScheduleStorageDetails(BaseModel):
@@ -143,7 +170,7 @@ class ScheduleStorageDetails(BaseModel):
     keep: dict[str, int]
 
 
-class ScheduleDetails(BaseModel):
+class _ScheduleStatus(BaseModel):
     id: UUID
     name: str
     owner: str
@@ -153,25 +180,17 @@ class ScheduleDetails(BaseModel):
     timezone: str
     words: str = Field(description="The timing in English.")
     enabled: bool
-    skip_missed: bool
     skip_overlap: bool
-    rerun_failed: int
-    give_way: bool
     options: dict[str, Any]
     scope: str
     selection: list[str]
     omissions: list[str]
     keep: dict[str, int]
-    keep_tested: bool
-    keep_failed: int | None
     storages: list[ScheduleStorageDetails]
-    drill_every: int | None
-    drill_days: int | None
     encrypt_to: list[str]
     health_checks: list[Literal["start", "success", "failure"]] = Field(description="The URLs that are set.")
     refresh: str
     refresh_sql: str
-    refresh_strict: bool
     state: str
     next_run_at: str | None
     last_slot: str | None
@@ -188,12 +207,19 @@ class ScheduleDetails(BaseModel):
     retention_error: str | None
 
 
+_PLAIN_DETAILS: dict[str, Any] = {key: (kind, ...) for key, (kind, _) in fields_of(spec.SETTINGS).items()}
+ScheduleDetails = create_model("ScheduleDetails", __base__=_ScheduleStatus, **_PLAIN_DETAILS)
+
+
 class Schedules(Resource[Schedule]):
     kind = "schedule"
     plural = "schedules"
     settings = ScheduleSettings
     secrets = frozenset(PING_COLUMNS)
     details = ScheduleDetails
+    kept_if_omitted = frozenset(
+        {"storages", "encrypt_to", "refresh_sql", "drill_every", "drill_days", "rerun_failed", "give_way"}
+    )
 
     def visible(self, user: User) -> QuerySet[Schedule]:
         return visible_to(user, Schedule.objects.select_related("database", "user"))
@@ -209,22 +235,16 @@ class Schedules(Resource[Schedule]):
             "cron": plan.cron_expression,
             "timezone": plan.timezone,
             "enabled": plan.enabled,
-            "skip_missed": plan.skip_missed,
             "skip_overlap": plan.overlap == "skip",
-            "rerun_failed": plan.rerun_failed,
-            "give_way": plan.give_way,
             "options": _stored_options(row),
             "keep": _rules(plan.policy),
-            "keep_tested": plan.keep_proven,
-            "keep_failed": plan.keep_failed,
             "storages": _storage_entries(plan.storages),
-            "drill_every": plan.drill_every,
-            "drill_days": plan.drill_days,
             "encrypt_to": plan.seal_to.splitlines(),
             **{name: getattr(plan, column) for name, column in PING_COLUMNS.items()},
             "refresh": plan.refresh_target.name if plan.refresh_target else "",
             "refresh_sql": plan.refresh_sql,
-            "refresh_strict": plan.refresh_strict,
+            **_plain_values(row),
+            "drill_days": row.drill_days or 0,  # A file cannot express None.
         }
 
     def describe(self, row: Schedule) -> dict[str, Any]:
@@ -262,7 +282,7 @@ class Schedules(Resource[Schedule]):
             columns = services.validate(plan, row.database, row)
             if current == plan.storages and all(getattr(row, key) == new for key, new in columns.items()):
                 return row
-            return services.update(row, plan, by=by)
+            return services.update(row, plan, by=by, allow_unencrypted=given.allow_unencrypted)
 
     def delete(self, row: Schedule, *, by: User) -> None:
         services.delete(row, by=by)
@@ -286,7 +306,7 @@ SCHEDULES = Schedules()
 
 
 def _plan(
-    given: ScheduleSettings,
+    given: _ConvertedSettings,
     database: Database,
     by: User,
     *,
@@ -305,26 +325,20 @@ def _plan(
     with _public_names():
         recipients = join_recipients(given.encrypt_to)
     targets = _targets(given.storages, current, database, by)
+    plain = {PLAIN_COLUMNS[key]: getattr(given, key) for key in given.model_fields_set & PLAIN_COLUMNS.keys()}
     return Plan(
         name=given.name,
         cron_expression=expression,
         timezone=zone,
         flags=_checked_options(given.options),
         enabled=given.enabled,
-        skip_missed=given.skip_missed,
         overlap="skip" if given.skip_overlap else "allow",
-        rerun_failed=given.rerun_failed,
-        give_way=given.give_way,
         policy=given.keep.policy(),
-        keep_failed=given.keep_failed,
-        keep_proven=given.keep_tested,
-        drill_every=given.drill_every,
-        drill_days=given.drill_days,
         storages=targets,
         seal_to=recipients,
         refresh_target=refreshed,
         refresh_sql=given.refresh_sql,
-        refresh_strict=given.refresh_strict,
+        **plain,
         **{column: getattr(given, name) for name, column in PING_COLUMNS.items()},
     )
 
@@ -375,6 +389,10 @@ def _public_names() -> Iterator[None]:
         raise
 
 
+def _plain_values(row: Schedule) -> dict[str, Any]:
+    return {key: getattr(row, column) for key, column in PLAIN_COLUMNS.items()}
+
+
 def _stored_options(row: Schedule) -> dict[str, Any]:
     return dict(row.flags) if isinstance(row.flags, Mapping) else {}
 
@@ -409,7 +427,7 @@ def _details(row: Schedule, health: ScheduleHealth) -> dict[str, Any]:
         "managed_by": row.managed_by,
         "skip_overlap": row.overlap == "skip",
         "options": _stored_options(row),
-        "keep_tested": row.keep_proven,
+        **_plain_values(row),
         "encrypt_to": row.seal_to.splitlines(),
         "health_checks": [kind for kind in PingKind.values if getattr(row, f"ping_{kind}_url")],
     }

@@ -154,6 +154,7 @@ class Storages(Resource[Storage]):
     plural = "storages"
     settings = StorageSettings
     secrets = SECRETS
+    kept_if_omitted = frozenset({"encrypt_to", "extend_locks", "ca_certificate", "kms_key_id"})
     details = StorageDetails
     test_result = StorageTest
 

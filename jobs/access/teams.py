@@ -15,6 +15,7 @@ from django.db.models import ProtectedError, QuerySet
 from django.db.models.functions import Now
 
 from jobs.access.audit import describe_changes, record_event
+from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import (
     Role,
     acting_in,
@@ -224,6 +225,7 @@ def available_name(name: str, team: Team | None = None) -> str:
     name = _clean(name)
     if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
         raise InvalidValue("name", f"A team needs a name of 1 to {MAX_NAME_LENGTH} printable characters.")
+    refuse_url_as_name(name, team.name if team else "")
     if Team.objects.filter(name__iexact=name).exclude(pk__in=[team.pk] if team else []).exists():
         raise Conflict(NAME_TAKEN.format(name))
     return name

@@ -16,6 +16,7 @@ from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from jobs.access.audit import record_action
+from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import (
     OWNER_ROLE_NEEDED,
     Role,
@@ -225,6 +226,7 @@ def _require_person(by: User) -> None:
 def _validate(owner: User, name: str, role: str, expires_days: int | None) -> None:
     if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
         raise InvalidValue("name", f"A token needs a name of 1 to {MAX_NAME_LENGTH} printable characters.")
+    refuse_url_as_name(name)
     if role not in TokenRole.values:
         raise InvalidValue("role", f"The role must be one of {', '.join(TokenRole.values)}.")
     if role not in (allowed := allowed_roles(owner)):

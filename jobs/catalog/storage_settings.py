@@ -9,6 +9,7 @@ from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
 from jobs.access.audit import describe_changes, record_action
+from jobs.access.names import refuse_url_as_name
 from jobs.access.secrets import encrypt
 from jobs.catalog.directories import was_moved_to
 from jobs.catalog.storage_rules import READ_ONLY, can_edit
@@ -129,6 +130,10 @@ def _check_common_rules(draft: Draft) -> None:
             draft.refuse(
                 name, f"Ensure this value has at most {limit} characters (it has {len(values[name])})."
             )
+    try:
+        refuse_url_as_name(values["name"], row.name)
+    except InvalidValue as error:
+        draft.refuse("name", str(error))
     if Storage.objects.filter(user=row.user, name=values["name"]).exclude(pk=row.pk).exists():
         draft.refuse("name", f"A storage named {values['name']!r} already exists.")
     if values.get("ca_certificate") and values["endpoint"].startswith("http:"):

@@ -15,15 +15,17 @@ from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
 from jobs.access.audit import diff_fields, record_action
+from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, require_all_databases, require_role
 from jobs.access.secrets import decrypt
 from jobs.databases import metadata_database
 from jobs.databases.admission_rules import update_queued_dumps
 from jobs.databases.conninfo import NEEDS_SSH_SERVER, parse_connection, set_connection, without_marker
-from jobs.errors import Conflict, InvalidValue, ServiceError
-from jobs.models import Database
+from jobs.errors import Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
+from jobs.models import Database, Storage
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.tls import InvalidClientCertificate, validate_pem, without_private_keys
+from pgbr.postgres.client.connection.url import parse_url
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.ssh.address import parse_address
 from pgbr.util.ssh.errors import InvalidSshSetting
@@ -39,6 +41,7 @@ LIMITS: dict[str, tuple[str, int, float, int]] = {
     "max_parallel": ("max_parallel", 1, 1, 2**31 - 1),
 }
 SECRETS = {"url": "URL", "ssh_key": "SSH key", "client_key": "client key"}  # With their names in messages.
+SECURE_MODES = ("require", "verify-ca", "verify-full")
 CERTIFICATES = ("ca_certificate", "client_certificate")
 # The settings of a tunnel, and the functions that return their normal forms.
 TUNNEL: dict[str, Callable[[str], object]] = {
@@ -76,11 +79,20 @@ class DatabaseChange:
     server. With the name of an imported database that has no URL, it becomes that database. A tunnel without
     a key gets a new one. `may_reuse_password` is false for a remote user who did not enter the password.
 
+    A caller that changes `storage` must pass the instance's `default_storage`. A storage that ends the
+    backups' encryption is refused, unless `given` has `allow_unencrypted`.
+
     Use it in a transaction. Raise `Forbidden` or `ServiceError` if `by` may not make the change.
     """
 
     def __init__(
-        self, database: Database, given: Mapping[str, Any], *, by: User, may_reuse_password: bool = True
+        self,
+        database: Database,
+        given: Mapping[str, Any],
+        *,
+        by: User,
+        may_reuse_password: bool = True,
+        default_storage: Storage | None = None,
     ) -> None:
         require_role(by, Role.ADMIN)
         self.is_new = database._state.adding
@@ -89,6 +101,7 @@ class DatabaseChange:
             if by.pk != database.user_id and not by.is_superuser:
                 raise ServiceError("Only a pgbr superuser can add a database for another user.")
         given = {name: value for name, value in given.items() if name not in SECRETS or value.strip()}
+        allow_unencrypted = given.pop("allow_unencrypted", False)
         self.database = _row_to_add(database, given) if self.is_new else database
         self.by = by
         self.errors: dict[str, InvalidValue] = {}
@@ -101,7 +114,10 @@ class DatabaseChange:
         if self.changed & {*CONNECTION, "storage", *DISCOVERY} or given.keys() & SECRETS:
             require_full_access(by)
         self._complete_keys(given)
+        self._keep_tls_mode(given)
         dbname = self._check_connection()
+        if not (self.is_new or allow_unencrypted):
+            self._check_encryption(default_storage)
         if not may_reuse_password and self._is_other_ssh_server():
             message = "The stored password is not sent through another SSH server. Give the URL again."
             self.errors.setdefault("url", PasswordNeeded("url", message))
@@ -147,6 +163,8 @@ class DatabaseChange:
 
     def _clean(self, name: str, value: Any) -> Any:
         try:
+            if name == "name":
+                refuse_url_as_name(value, self.before[name])
             return value if value == self.before[name] else _normalize(name, value)
         except (InvalidValue, InvalidSshSetting) as error:
             self._refuse(name, str(error))
@@ -164,6 +182,22 @@ class DatabaseChange:
             self._refuse("ssh", NEEDS_SSH_SERVER)
         else:
             values.update(dict.fromkeys(TUNNEL, ""))
+
+    def _keep_tls_mode(self, given: Mapping[str, Any]) -> None:
+        """Keep the TLS mode of the old URL if the new one has none, as when only the password changes."""
+        if "url" not in self.changed or "sslmode" in given or self.after["sslmode"]:
+            return
+        old_mode = _mode_in_url(self.before["url"])
+        if old_mode in SECURE_MODES and not _mode_in_url(self.after["url"]):
+            self.after["sslmode"] = old_mode
+
+    def _check_encryption(self, default_storage: Storage | None) -> None:
+        if "storage" not in self.changed:
+            return
+        old = self.before["storage"] or default_storage
+        new = self.after["storage"] or default_storage
+        if old and old.seal_to and not (new and new.seal_to):
+            self.errors["storage"] = EncryptionWouldEnd("storage", f"New backups of {self.before['name']!r}")
 
     def _check_name(self, default: str | None) -> None:
         others = Database.objects.filter(user_id=self.database.user_id).exclude(pk=self.database.pk)
@@ -192,7 +226,10 @@ class DatabaseChange:
             if values["ssh"] and not values["ssh_host_key"]:
                 values["ssh_host_key"] = UNCONFIRMED_HOST_KEY
             if values["url"]:
-                return parse_connection(owner=self.database.user, **values).dbname
+                found = parse_connection(owner=self.database.user, **values)
+                if not _mode_in_url(values["url"]):  # Workers of 1.5.0 do not know the implied mode.
+                    self.after["sslmode"] = values["sslmode"] or found.options.get("sslmode", "")
+                return found.dbname
             if values["ssh"]:
                 self._refuse(name, "An SSH tunnel needs the URL of the database behind it.")
         except CannotDecrypt as error:
@@ -308,6 +345,13 @@ def _normalize(name: str, value: Any) -> Any:
             raise InvalidValue(name, f"Enter at most {limits} each.")
         return found
     return value.strip() if isinstance(value, str) else value
+
+
+def _mode_in_url(url: str | None) -> str:
+    try:
+        return parse_url(url or "", trusted=True).get("sslmode", "")
+    except InvalidConninfo:
+        return ""
 
 
 def _patterns(stored: object) -> list[str]:

@@ -6,6 +6,7 @@ from collections.abc import Set
 from uuid import UUID
 
 from django.conf import settings
+from django.contrib.auth.models import User
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import Q
@@ -33,8 +34,13 @@ class EventKind(models.TextChoices):
 
 
 def usual_kinds() -> list[str]:
-    """Return the event kinds that a new channel subscribes to: all except the two that are often routine."""
+    """Return the event kinds that every new channel subscribes to."""
     return [kind.value for kind in EventKind if kind not in (EventKind.SUCCESS, EventKind.MASS_CHANGE)]
+
+
+def default_kinds(owner: User) -> list[str]:
+    """Return the event kinds of a new channel: all that its owner may receive, except successes."""
+    return [*usual_kinds(), EventKind.MASS_CHANGE.value] if owner.is_superuser else usual_kinds()
 
 
 class NotificationTarget(UuidModel, Configurable):

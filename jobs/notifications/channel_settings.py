@@ -17,6 +17,7 @@ from django.utils import timezone
 
 from jobs.access.audit import record_action
 from jobs.access.destructive import Effect, report
+from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, require_all_databases, require_role
 from jobs.access.secrets import decrypt, encrypt
 from jobs.errors import InvalidValue
@@ -49,6 +50,7 @@ def validate_name(name: str, owner: User, target: NotificationTarget) -> str:
         raise InvalidValue("name", "The name must not be blank.")
     if not name.isprintable():
         raise InvalidValue("name", "Only printable characters are allowed.")
+    refuse_url_as_name(name, target.name)
     if NotificationTarget.objects.filter(user=owner, name=name).exclude(pk=target.pk).exists():
         raise duplicate_name_error(name)
     return name

@@ -110,13 +110,13 @@ REPEATED = {
     ),
     "--force": (r"overwrite an existing file", "Overwrite an existing file."),
     "--unset OPTION": (
-        r"reset an option",
-        "Reset an option to its default, as in `--unset keep-daily`; repeatable.",
+        r"remove an option",
+        "Remove an option, as in `--unset keep-daily`; repeatable.",
     ),
 }
 # The help of an option that says no more than its name and value.
 SELF_EVIDENT = re.compile(
-    r"the new name|(enable|disable) the \w+|filter by \w+|TLS mode|the type of channel|the bucket's \w+"
+    r"the new name|(enable|disable) the \w+|filter by \w+|the type of channel|the bucket's \w+"
     r"|the access key ID|the container|the storage account|use path-style addressing|maximum parts per upload"
     r"|skip the \w+ test|add the \w+ without enabling it|only pinned backups|remove the expiry date"
 )
@@ -152,7 +152,7 @@ def parser_of(name: str) -> ArgumentParser:
 
 
 def visible_actions(parser: ArgumentParser) -> list[Action]:
-    """Return a parser's arguments, without hidden aliases and those that Django adds to every command."""
+    """Return a parser's arguments, without hidden ones and those that Django adds to every command."""
     django = {action.dest for action in BaseCommand().create_parser("pgbr", "")._actions} | {"help_all"}
     return [action for action in parser._actions if action.help != SUPPRESS and action.dest not in django]
 

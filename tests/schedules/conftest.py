@@ -24,7 +24,7 @@ URL = "postgresql://app:secret@db.example.com/shop"
 # This never matches near the time of a test, so a manually set due time becomes the scheduled time.
 RARELY = "0 0 29 2 *"
 PUBLIC_KEY = public_key(generate_key())
-NIGHTLY = Plan("nightly", "30 2 * * *", "Europe/Berlin")
+NIGHTLY = Plan("nightly", "30 2 * * *", "Europe/Berlin", drill_days=7, give_way=True)
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def full(bucket: Storage) -> Plan:
         policy=Policy(keep_last=3, keep_daily=7, keep_bytes=10**12), keep_failed=0, seal_to=PUBLIC_KEY,
         storages=(Target(bucket, Policy(keep_yearly=2)), Target(default_storage())),
         ping_start_url="https://example.com/start", ping_success_url="https://hc-ping.com/x",
-        ping_failure_url="http://[2001:db8::1]:8080/fail?x=1",
+        ping_failure_url="http://[2001:db8::1]:8080/fail?x=1", drill_days=None, give_way=False,
     )  # fmt: skip
 
 

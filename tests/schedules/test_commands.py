@@ -69,6 +69,7 @@ def test_add_schedule_stores_every_option(call: Call, shop: str, superuser: User
         policy=Policy(1, 2, 3, 4, 5, 6, 7, 50 * 10**9), keep_failed=0, seal_to=PUBLIC_KEY,
         storages=(Target(bucket), Target(default_storage())), ping_start_url="https://a.example/",
         ping_success_url="https://b.example/", ping_failure_url="https://c.example/", rerun_failed=3,
+        drill_days=None, give_way=True,
     )  # fmt: skip
     assert (schedule.user, schedule.database.name) == (superuser, "shop")
 
@@ -79,7 +80,7 @@ def test_add_schedule_with_only_required_options_uses_defaults_and_prints_next_r
     said = call(*ADD)
 
     schedule = Schedule.objects.get()
-    assert services.plan_of(schedule) == Plan("nightly", "30 2 * * *")
+    assert services.plan_of(schedule) == Plan("nightly", "30 2 * * *", drill_days=7, give_way=True)
     assert said.out.splitlines() == [
         f"nightly: backs up shop. {AT_NIGHT} (UTC)",
         f"  next run: {schedule.next_run_at:%Y-%m-%d %H:%M:%S}Z",
@@ -116,7 +117,7 @@ def test_add_schedule_warns_when_day_of_month_and_day_of_week_are_both_set(call:
         (["--timezone", "Mars/Phobos"], "Mars/Phobos"),
         (["--storage", "attic"], "There is no storage named 'attic'"),
         (["--if-exists"], "`--if-exists` requires `--clean`"),
-        (["--keep-failed=-1"], "`--keep-failed` must be a whole number from 0"),
+        (["--keep-failed=-1"], "--keep-failed: The value must be greater than or equal to 0"),
         (["--health-check-success=https://me:pw@host/"], "must not contain a user or password"),
         (["--user", "nobody"], "no user named 'nobody'"),
         (["--keep-last=0"], "must be 1 or more"),

@@ -97,7 +97,8 @@ def test_only_the_dashboard_preselects_giving_way(make_database, user, client):
     assert (form["give_way"].value(), form["rerun_failed"].value()) == (True, 3)
     assert "transfers everything again" in page.text
 
-    call_command("add_schedule", "script", database="shop", cron=RARELY, user=user.username)
+    options = ("--database=shop", f"--cron={RARELY}", "--rerun-failed=0")
+    call_command("add_schedule", "script", *options, user=user.username)
     scripted = Schedule.objects.filter(name="script").values_list("give_way", "rerun_failed")
     assert scripted.get() == (False, 0)
     warnings = io.StringIO()

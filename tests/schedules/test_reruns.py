@@ -24,7 +24,6 @@ from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from schedules import pings, services
 from schedules.health import health_by_schedule, schedules_with_problems
 from schedules.models import Schedule
-from schedules.spec import MAX_RERUNS
 from schedules.tick import tick
 from tests.conftest import Enqueue
 from tests.jobs.notifications.conftest import MakeTarget, collect_notifications, make_target, sink
@@ -34,6 +33,7 @@ from tests.schedules.conftest import PUBLIC_KEY, RARELY, MakeSchedule, ago, cloc
 __all__ = ["make_target", "sink"]
 
 pytestmark = pytest.mark.django_db
+MAX_RERUNS = 10
 
 LOST = "The server closed the connection."
 

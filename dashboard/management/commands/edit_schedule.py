@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from argparse import SUPPRESS
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -12,13 +11,11 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 from django.db import transaction
 
-from dashboard.management.base import add_yes_option
-from dashboard.management.resource_command import SETTING_PREFIX, EditCommand, add_enabled_options
-from dashboard.management.schedule_options import PING_KINDS, RETENTION_HELP, add_schedule_options
+from dashboard.management.resource_command import EditCommand, add_enabled_options
+from dashboard.management.schedule_options import ScheduleCommand
 from dashboard.management.text import format_table, format_time, printable
-from dashboard.resources.schedules import SCHEDULES
+from dashboard.resources.schedules import PLAIN_COLUMNS, SCHEDULES
 from jobs.catalog.deletion import retention_time
-from pgbr.postgres.dump.options import FIELDS
 from schedules import listing
 from schedules.cron import CronError
 from schedules.cron.user_input import read_timing
@@ -26,37 +23,27 @@ from schedules.destructive import ExpiryCheck
 from schedules.models import Schedule
 from schedules.prune.preview import good_schedule_copies
 
-# The setting for each `dest` of the options that `add_schedule` also has.
-SETTINGS = {
-    **{name: name for name in ("cron", "timezone", "skip_missed", "skip_overlap", "refresh", "refresh_sql")},
-    **{name: name for name in ("rerun_failed", "keep_failed", "drill_every", "drill_days", "refresh_strict")},
-    "give_way": "give_way",
-    "storage": "storages",
-    "seal_to": "encrypt_to",
-    "keep_proven": "keep_tested",
-    **{f"keep_{rule}": f"keep.{rule}" for rule in RETENTION_HELP},
-    **{f"ping_{kind}": f"health_check_{kind}" for kind in PING_KINDS},
-    **{field.name: f"options.{field.name}" for field in FIELDS},
-}
 
-
-class Command(EditCommand):
+class Command(ScheduleCommand, EditCommand):
     help = (
         "Change the given settings of a schedule. A repeatable option replaces the whole list. A change that "
         "makes retention delete backups, sets a refresh target or removes its SQL needs confirmation."
     )
-    resource = SCHEDULES
     required = ("cron",)
     unset_example = "keep-daily"
 
     def add_arguments(self, parser: CommandParser) -> None:
         super().add_arguments(parser)
         add_enabled_options(parser, "schedule")
-        add_yes_option(parser)
-        add_schedule_options(parser, cron_required=False)
-        for action in parser._actions:
-            if action.dest in SETTINGS:
-                action.dest, action.default = SETTING_PREFIX + SETTINGS[action.dest], SUPPRESS
+        self.add_schedule_options(parser, cron_required=False)
+        self.offer(parser, "allow_unencrypted", action="store_true")
+
+    def unset_value(self, setting: str) -> Any:
+        """Turn off a feature even if new schedules have it, as `--unset drill-days` suggests."""
+        default = super().unset_value(setting)
+        if setting in PLAIN_COLUMNS and default:
+            return False if default is True else 0
+        return default
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
         row = SCHEDULES.find(user, options["name"])
@@ -69,18 +56,12 @@ class Command(EditCommand):
                 if zone != "UTC":  # It has a CRON_TZ= prefix.
                     changes["timezone"] = zone
         row = self._save(row, changes, user, options)
-        for warning in SCHEDULES.warnings(row):
-            self.print_notice(printable(f"warning: {warning}"))
+        self.print_warnings(row)
         if "keep" in changes and (own := list(_own_retention(row))):
             notice = f"These storages have their own retention rules, which still apply: {', '.join(own)}."
             self.print_notice(printable(notice))
         state = f"Next run: {format_time(row.next_run_at)}." if row.enabled else "It is disabled."
         self.report(row, f"Saved the schedule {row.name}: {listing.describe_timing(row)}. {state}", options)
-
-    def as_dict(self, row: Schedule) -> dict[str, Any]:
-        """Return the same JSON as `add_schedule` and `list_schedules`."""
-        ((current, health),) = listing.load_with_health(Schedule.objects.filter(id=row.id))
-        return listing.as_dict(current, health)
 
     def _save(
         self, row: Schedule, changes: Mapping[str, Any], user: User, options: Mapping[str, Any]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from django.contrib.auth.models import User
@@ -11,20 +12,15 @@ from django.core.management.base import CommandParser
 
 from dashboard.management.arguments import require_text
 from dashboard.management.base import Refused, UserCommand, add_yes_option
+from dashboard.management.resource_command import add_declared, add_setting, given_values
 from dashboard.management.results import no_worker_message
 from dashboard.management.text import format_time, printable
-from jobs.errors import ConfirmationRequired, InvalidValue
+from dashboard.resources.pitr import PitrServerSettings
+from jobs.errors import ConfirmationRequired, InvalidValue, as_invalid_value
 from jobs.health.problems import live_workers
 from jobs.models import Database
 from jobs.models.base import Queue
-from jobs.models.pitr import (
-    DEFAULT_BASE_BACKUP_CRON,
-    DEFAULT_DRILL_CRON,
-    DEFAULT_INCREMENTAL_CRON,
-    DEFAULT_KEEP_DAYS,
-    DEFAULT_UPLOAD_SECONDS,
-    PitrServer,
-)
+from jobs.models.pitr import PitrServer
 from jobs.pitr.base_backup.enqueue import unfinished_base_backup
 from jobs.pitr.servers import find_server, require_superuser, server_for
 from jobs.pitr.setup import grace, preflight
@@ -44,15 +40,12 @@ from pgbr.invocation import command
 from pgbr.util.text import format_limit, parse_bytes, pluralize
 from schedules.pitr_schedules import enable_pitr, normalize
 
-PLAIN_OPTIONS = (
-    "keep_days",
-    "base_backup_cron",
-    "incremental_cron",
-    "drill_cron",
-    "timezone",
-    "allow_unlimited_wal",
-    "upload_seconds",
-)
+# The settings that another option removes: the name of their value, that option and its help.
+REMOVABLE = {
+    "second_storage": ("NAME", "--no-second-storage", "stop copying"),
+    "incremental_cron": ("CRON", "--no-incrementals", "schedule none"),
+    "drill_cron": ("CRON", "--no-drills", "schedule no drills"),
+}
 FLAGS = {
     "max_retained_bytes": "max-retained-wal",
     "recovery_settings": "recovery-setting",
@@ -69,55 +62,19 @@ class Command(UserCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add = parser.add_argument
         add("name", help="the name of a database on the server")
-        add("--keep-days", type=int, metavar="N", help=f"days to keep (default: {DEFAULT_KEEP_DAYS})")
-        add(
-            "--storage",
-            metavar="NAME",
-            help="instance-wide or a pgbr superuser's (default: as for dumps)",
-        )
-        second = parser.add_mutually_exclusive_group().add_argument
-        second("--second-storage", metavar="NAME", help="also copy base backups and WAL to this storage")
-        second(
-            "--no-second-storage", dest="second_storage", action="store_const", const="", help="stop copying"
-        )
-        add(
-            "--upload-interval",
-            dest="upload_seconds",
-            type=int,
-            metavar="SECONDS",
-            help=f"how often to upload new WAL, from 1 to {upload_interval.MAX_UPLOAD_SECONDS}; a longer "
-            f"interval costs fewer requests and can lose more commits (default: {DEFAULT_UPLOAD_SECONDS})",
-        )
-        add(
-            "--base-backup-cron",
-            metavar="CRON",
-            help=f'when to take full base backups (default: "{DEFAULT_BASE_BACKUP_CRON}")',
-        )
-        incrementals = parser.add_mutually_exclusive_group().add_argument
-        incrementals(
-            "--incremental-cron",
-            metavar="CRON",
-            help="when to take incremental base backups, on PostgreSQL 17.12, 18.7 and later "
-            f'(default for a new server: "{DEFAULT_INCREMENTAL_CRON}")',
-        )
-        incrementals(
-            "--no-incrementals", dest="incremental_cron", action="store_const", const="", help="schedule none"
-        )
-        drills = parser.add_mutually_exclusive_group().add_argument
-        drills("--drill-cron", metavar="CRON", help=f'when to run drills (default: "{DEFAULT_DRILL_CRON}")')
-        drills("--no-drills", dest="drill_cron", action="store_const", const="", help="schedule no drills")
-        add("--timezone", metavar="ZONE", help="the time zone of the schedules (default: UTC)")
-        add(
-            "--max-retained-wal",
-            metavar="SIZE",
-            help="give up the slot when it keeps more WAL than this on the server (default: 10GiB)",
-        )
-        add(
-            "--allow-unlimited-wal",
-            action="store_true",
-            default=None,
-            help="accept an unlimited max_slot_wal_keep_size, which can fill the server's disk",
-        )
+        offer = partial(add_declared, parser, PitrServerSettings)
+        offer("keep_days")
+        offer("storage", metavar="NAME")
+        offer("allow_unencrypted", action="store_true")
+        offer("upload_seconds", "--upload-interval", metavar="SECONDS")
+        offer("base_backup_cron", metavar="CRON")
+        for name, (metavar, flag, text) in REMOVABLE.items():
+            either = parser.add_mutually_exclusive_group()
+            add_declared(either, PitrServerSettings, name, metavar=metavar)
+            add_setting(either, flag, name, action="store_const", const="", help=text)
+        offer("timezone", metavar="ZONE")
+        offer("max_retained_wal", metavar="SIZE")
+        offer("allow_unlimited_wal", action="store_true")
         add(
             "--recovery-setting",
             action="append",
@@ -179,13 +136,15 @@ class Command(UserCommand):
         self, database: Database, settings: PitrSettings, user: User, options: Mapping[str, Any]
     ) -> PitrServer:
         known = server_for(database)
+        allow_unencrypted = given_values(options).get("allow_unencrypted", False)
+        save = partial(enable_pitr, database, settings, by=user, allow_unencrypted=allow_unencrypted)
         try:
-            server = enable_pitr(database, settings, by=user, delete_now=options["delete_now"])
+            server = save(delete_now=options["delete_now"])
         except ConfirmationRequired as needed:
             self.confirm(options, needed.what, needed.name)
             if options["yes"]:
                 self.print_notice(printable(f"{needed.what}."))
-            return enable_pitr(database, settings, by=user, delete_now=True, confirm=needed.name)
+            return save(delete_now=True, confirm=needed.name)
         if known and server == known:
             for line in grace.pending_deletions(known, settings):
                 self.print_notice(printable(line))
@@ -206,12 +165,13 @@ class Command(UserCommand):
 
     def _check(self, findings: list[Finding], options: Mapping[str, Any]) -> None:
         stops = [each for each in findings if each.level == "stop"]
+        wants_incrementals = given_values(options).get("incremental_cron")
         for finding in findings:
             if options["check"] and options["json"]:
                 self.print_json(vars(finding))
             elif options["check"]:
                 self.print_line(f"{finding.level:<4}  {printable(finding.text)}")
-            elif isinstance(finding, preflight.SkippedIncrementals) and not options["incremental_cron"]:
+            elif isinstance(finding, preflight.SkippedIncrementals) and not wants_incrementals:
                 continue  # Nothing is at risk, and the user did not ask for them. The report has a line.
             elif finding.level == "warn":
                 self.print_notice(printable(finding.text))
@@ -291,14 +251,15 @@ def _changed(settings: PitrSettings, given: Mapping[str, Any], options: Mapping[
 
 
 def _given_settings(user: User, options: Mapping[str, Any]) -> dict[str, Any]:
-    given = {name: options[name] for name in PLAIN_OPTIONS if options[name] is not None}
-    if options["storage"] is not None:
-        given["storage"] = find_allowed_storage(options["storage"], user)
-    if (second := options["second_storage"]) is not None:
-        given["second_storage"] = find_allowed_storage(second, user, "second_storage") if second else None
-    if options["max_retained_wal"] is not None:
-        try:
-            given["max_retained_bytes"] = parse_bytes(options["max_retained_wal"])
-        except ValueError as error:
-            raise InvalidValue("max_retained_bytes", str(error)) from None
+    """Return the settings that the options give, as fields of `PitrSettings`."""
+    given = given_values(options)
+    given.pop("allow_unencrypted", None)
+    if "storage" in given:
+        given["storage"] = find_allowed_storage(given["storage"], user)
+    if "second_storage" in given:
+        name = given["second_storage"]
+        given["second_storage"] = find_allowed_storage(name, user, "second_storage") if name else None
+    if "max_retained_wal" in given:
+        with as_invalid_value("max_retained_bytes", ValueError):
+            given["max_retained_bytes"] = parse_bytes(given.pop("max_retained_wal"))
     return given

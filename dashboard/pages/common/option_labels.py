@@ -109,8 +109,6 @@ def with_labels(message: str | None, form: str = "") -> str:
         controls = controls | {name: _Control(label) for name, label in HISTORY_LABELS.items()}
 
     def describe(reference: Reference) -> str | None:
-        if reference.text == "--allow-unlimited-wal":  # It is in parentheses after the label's words.
-            return "in the settings of point-in-time recovery"
         if reference.words or not all(name in controls for name, _ in reference.options):
             return None
         if form == "recovery":
@@ -144,6 +142,8 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
         "into": _Control("Database"),
         "key-file": _Control(PRIVATE_KEY_LABEL),
         "reset-recovery-setting": _Control(RECOVERY_SETTINGS_LABEL),
+        "allow-unencrypted": _Control("Allow unencrypted backups"),
+        "allow-unlimited-wal": _Control("Allow unlimited WAL", suffix=" in the server's settings"),
         "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),
     }
     repair = {name: _Control(label) for name, label in (HISTORY_LABELS | REPAIR_LABELS).items()}

@@ -30,6 +30,7 @@ from dashboard.pages.databases.forms import DatabaseForm
 from dashboard.pages.databases.tunnel_fields import TUNNEL_FIELDS
 from jobs.access.roles import person_of, visible_to
 from jobs.catalog.backup_queries import annotate_backups, good_backups
+from jobs.catalog.storages import find_default_storage
 from jobs.databases.conninfo import (
     conninfo_for,
     last_check_failure,
@@ -168,6 +169,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
         if obj is not None and not self.has_change_permission(request, obj):
             return [(None, {"fields": VIEW_ONLY_FIELDS})]
         expanded = {TUNNEL_TITLE: {"fields": TUNNEL_FIELDS}} if obj and obj.ssh else {}
+        if obj and (storage := obj.storage or find_default_storage()) and storage.seal_to:
+            expanded["Backups"] = {"fields": ["storage", "allow_unencrypted", "target_only"]}
         return [
             (title, expanded.get(str(title), rest)) for title, rest in super().get_fieldsets(request, obj)
         ]

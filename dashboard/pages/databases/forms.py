@@ -11,12 +11,22 @@ from django.utils.html import format_html
 from django.utils.module_loading import import_string
 
 from dashboard.pages.common.base import TypedModelForm, current_user
+from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
+from dashboard.pages.common.setting_fields import setting_field, setting_text
 from dashboard.pages.common.ssh_fields import KeptInput, KeptPasswordInput, KeptTextarea
 from dashboard.pages.databases.tunnel_fields import TunnelFields
+from dashboard.resources.databases import SETTING_NAMES, DatabaseSettings
 from jobs.catalog.storages import find_default_storage, lacks_default, usable_storages
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.editing import LIMITS, DatabaseChange, PasswordNeeded, public_settings, read_secret
+from jobs.databases.editing import (
+    CERTIFICATES,
+    LIMITS,
+    DatabaseChange,
+    PasswordNeeded,
+    public_settings,
+    read_secret,
+)
 from jobs.models import Database
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection import url
@@ -40,6 +50,11 @@ CONNECTION_PARAMS = {
 }
 CONNECTION_FIELDS: list[Any] = list(CONNECTION_PARAMS)
 PATTERN_FIELDS = ("include", "exclude")
+# The label and help of each field that the admin builds from a column.
+COLUMN_TEXTS = {
+    column: setting_text(DatabaseSettings, SETTING_NAMES.get(column, column))
+    for column in ("sslmode", *CERTIFICATES, "storage", "target_only", "protected", "max_parallel", "watch")
+}
 
 
 def _part_field(label: str, help_text: str = "", **attributes: str) -> forms.CharField:
@@ -87,35 +102,16 @@ class ConnectionFields(forms.Form):
         return _merge_url_parts(base, parts, owner)
 
 
-def _patterns_field(label: str, help_text: str) -> forms.CharField:
-    return forms.CharField(
-        label=label,
-        required=False,
-        help_text=help_text,
-        widget=forms.Textarea({"rows": 3, "spellcheck": "false"}),
-    )
+def _patterns_field(setting: str) -> forms.CharField:
+    text = setting_text(DatabaseSettings, setting)
+    text["help_text"] += " Enter one per line."
+    return forms.CharField(required=False, widget=forms.Textarea({"rows": 3, "spellcheck": "false"}), **text)
 
 
 class WatchFields(forms.Form):
-    include = _patterns_field(
-        "Include databases",
-        "Auto-discovery adds only databases that match these case-sensitive patterns, such as shop_*. "
-        "Enter one per line. Default: all databases.",
-    )
-    exclude = _patterns_field(
-        "Exclude databases", "Auto-discovery skips databases that match these patterns. Enter one per line."
-    )
-    schedule = forms.ChoiceField(
-        label="Schedule to copy",
-        required=False,
-        help_text="Each database that auto-discovery adds from now on gets an enabled copy of this schedule, "
-        "with its timing, options, retention and storages. Health check URLs are not copied.",
-    )
-
-
-def _limit_field(name: str, label: str, help_text: str) -> forms.FloatField:
-    *_, least, most = LIMITS[name]
-    return forms.FloatField(label=label, required=False, min_value=least, max_value=most, help_text=help_text)
+    include = _patterns_field("discovery.include")
+    exclude = _patterns_field("discovery.exclude")
+    schedule = forms.ChoiceField(required=False, **setting_text(DatabaseSettings, "discovery.schedule"))
 
 
 class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, WatchFields):
@@ -123,50 +119,16 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
     change: DatabaseChange  # What a valid form saves.
 
     client_key = forms.CharField(label="Client key", required=False, widget=KeptTextarea())
-    max_minutes = _limit_field(
-        "max_minutes",
-        "Time limit (minutes)",
-        "A backup that runs longer is stopped and marked as failed. Default: no limit.",
-    )
-    max_rate = _limit_field(
-        "max_rate",
-        "Bandwidth limit (MB/s)",
-        "The maximum rate at which a backup reads from the server. Default: no limit.",
-    )
+    max_minutes = setting_field(DatabaseSettings, "time_limit_minutes")
+    max_rate = setting_field(DatabaseSettings, "bandwidth_limit_mb")
+    allow_unencrypted = setting_field(DatabaseSettings, "allow_unencrypted")
 
     class Meta:
         model = Database
-        fields = [
-            "name",
-            "sslmode",
-            "ca_certificate",
-            "client_certificate",
-            "storage",
-            "target_only",
-            "protected",
-            "max_parallel",
-            "watch",
-        ]
-        labels = {
-            "sslmode": "TLS mode",
-            "ca_certificate": "CA certificate",
-            "protected": "Protected",
-            "max_parallel": "Concurrency limit",
-            "storage": "Storage",
-            "watch": "Auto-discovery",
-        }
-        help_texts = {
-            "name": "A unique display name in pgbr. Default: the database's name on the server.",
-            "ca_certificate": "The CA that signed the server's certificate, in PEM format.",
-            "client_certificate": "In PEM format, if the server requires one. Clearing it also removes the "
-            "client key.",
-            "storage": "The storage for this database's backups, unless a schedule specifies its own.",
-            "target_only": "It only receives copies, so do not warn that it has no backups. This has no "
-            "effect while it is protected or has an enabled schedule.",
-            "max_parallel": "The maximum number of concurrent dumps on this server, counting only databases "
-            "that have a limit. Default: no limit.",
-            "watch": "Add new databases on this server within an hour, and report those that disappear.",
-        }
+        fields = ["name", *COLUMN_TEXTS]
+        labels = {name: text["label"] for name, text in COLUMN_TEXTS.items()}
+        help_texts = {name: text["help_text"] for name, text in COLUMN_TEXTS.items()}
+        help_texts["name"] = "A unique display name in pgbr. Default: the database's name on the server."
         widgets = {"name": forms.TextInput({"class": "vTextField", "autocomplete": "off"})}
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -195,7 +157,8 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
         # Only edited fields count, so that defaults do not replace an imported database's settings.
-        edited = {*public_settings(self.instance), "client_key"}.intersection(self.changed_data, values)
+        known = {*public_settings(self.instance), "client_key", "allow_unencrypted"}
+        edited = known.intersection(self.changed_data, values)
         given = {name: [values[name]] if name in PATTERN_FIELDS else values[name] for name in edited}
         if not given.get("name"):
             given.pop("name", None)
@@ -209,7 +172,13 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
             self.add_error(self._error_field(), str(error))
         if not self.errors:
             by = current_user(self.request)
-            self.change = DatabaseChange(self.instance, given, by=by, may_reuse_password=is_entered)
+            self.change = DatabaseChange(
+                self.instance,
+                given,
+                by=by,
+                may_reuse_password=is_entered,
+                default_storage=find_default_storage(),
+            )
             self._show_errors()
         return values
 
@@ -238,7 +207,7 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
             if isinstance(error, PasswordNeeded):
                 self.add_error("password", PASSWORD_AGAIN)
             elif name != "ssh_host_key":
-                self.add_error(self._error_field() if name == "url" else name, str(error))
+                self.add_error(self._error_field() if name == "url" else name, with_labels(str(error)))
             elif len(errors) == 1:
                 self.ask_for_host_key(self.change.after["ssh"])
 

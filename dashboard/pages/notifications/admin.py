@@ -24,13 +24,15 @@ from dashboard.pages.common import formats
 from dashboard.pages.common.base import EditableAdmin, TypedModelForm, current_user
 from dashboard.pages.common.confirm import Confirmation
 from dashboard.pages.common.secret_inputs import WriteOnlyInput
+from dashboard.pages.common.setting_fields import setting_field, setting_text
 from dashboard.pages.common.views import render_page
+from dashboard.resources.channels import ChannelSettings
 from jobs.errors import InvalidValue
 from jobs.models import Database, NotificationTarget
-from jobs.models.notification import Channel, EventKind, usual_kinds
+from jobs.models.notification import Channel, EventKind, default_kinds
 from jobs.notifications import channel_settings, destructive_outbox
 from jobs.notifications.channel_senders import format_address
-from jobs.notifications.channel_settings import AUDITED_FIELDS, MAX_ADDRESS_CHARS, MAX_SECRET_CHARS
+from jobs.notifications.channel_settings import AUDITED_FIELDS
 from jobs.notifications.message import Message
 from pgbr.util.http import RequestFailed
 
@@ -41,11 +43,6 @@ FIELDSETS: list[Any] = [
 VIEW_ONLY_FIELDSETS: list[Any] = [(None, {"fields": ["name", "channel", "enabled"]})]
 MAX_RECENT = 30
 
-ADDRESS_HELP = (
-    "Depending on the type: an email address, a webhook URL (https://…), or an Apprise URL such as "
-    "ntfys://ntfy.sh/topic. It is stored encrypted."
-)
-SECRET_HELP = "Signs webhook requests. Default: pgbr generates one and shows it once."  # noqa: S105
 DELETED_SUBJECTS = "Databases or schedules that no longer exist. Clear this to remove the limit."
 KEEP_STORED_HELP = "A secret is stored. Leave blank to keep it."
 
@@ -54,24 +51,13 @@ class NotificationForm(TypedModelForm[NotificationTarget]):
     owner: User  # Set by the admin class.
     generated_secret = ""  # A generated webhook secret, which is displayed only once.
 
-    address = forms.CharField(
-        label="Email address or URL",
-        required=False,
-        max_length=MAX_ADDRESS_CHARS,
-        widget=WriteOnlyInput(),
-        help_text=ADDRESS_HELP,
-    )
-    secret = forms.CharField(
-        label="Webhook secret",
-        required=False,
-        max_length=MAX_SECRET_CHARS,
-        widget=WriteOnlyInput(),
-        help_text=SECRET_HELP,
-    )
+    channel = forms.ChoiceField(choices=Channel.choices, **setting_text(ChannelSettings, "type"))
+    address = setting_field(ChannelSettings, "address", widget=WriteOnlyInput())
+    secret = setting_field(ChannelSettings, "secret", widget=WriteOnlyInput())
+    enabled = setting_field(ChannelSettings, "enabled")
     kinds = forms.MultipleChoiceField(
-        label="Notify when",
+        label=setting_text(ChannelSettings, "events")["label"],
         choices=EventKind.choices,
-        initial=usual_kinds,
         widget=forms.CheckboxSelectMultiple,
         error_messages={"required": "Select at least one event, or disable the channel."},
     )
@@ -86,14 +72,12 @@ class NotificationForm(TypedModelForm[NotificationTarget]):
     class Meta:
         model = NotificationTarget
         fields = ["name", "channel", "enabled", "kinds", "chosen"]
-        labels = {"channel": "Type"}
-        help_texts = {"enabled": "Events that occur while the channel is disabled are never sent."}
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._set_subject_choices()
-        if self.instance._state.adding and self.owner.is_superuser:
-            self.initial["kinds"] = [*usual_kinds(), EventKind.MASS_CHANGE.value]
+        if self.instance._state.adding:
+            self.initial["kinds"] = default_kinds(self.owner)
         if self.instance.sealed_address:
             known = format_address(self.instance)
             hidden = "" if self.instance.channel == Channel.EMAIL else "The full URL is hidden. "

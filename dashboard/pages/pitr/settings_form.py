@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import filterfalse
 from typing import Any
 
@@ -13,14 +14,14 @@ from django.utils import timezone
 
 from dashboard.pages.common.option_labels import RECOVERY_SETTINGS_LABEL
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
+from dashboard.pages.common.setting_fields import setting_field, setting_text
 from dashboard.pages.schedules.timing import clean_zone
+from dashboard.resources.pitr import PitrServerSettings
 from jobs.catalog.storages import is_disabled
 from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.models import Database, PitrServer, Storage
-from jobs.models.pitr import DEFAULT_INCREMENTAL_CRON
 from jobs.pitr.recovery.settings import validate_recovery_settings
 from jobs.pitr.setup.options import (
-    MAX_KEEP_DAYS,
     PitrSettings,
     allowed_storages,
     default_storage_for,
@@ -30,10 +31,7 @@ from jobs.pitr.setup.options import (
 from jobs.pitr.wal import upload_interval
 from pgbr.util.text import format_limit, parse_bytes, pluralize
 
-
-def _text_field(label: str, help_text: str, *, required: bool = True) -> forms.CharField:
-    widget = forms.TextInput(NO_AUTOFILL_ATTRS)
-    return forms.CharField(label=label, help_text=help_text, required=required, max_length=200, widget=widget)
+_field = partial(setting_field, PitrServerSettings)
 
 
 class RecoverySettingsForm(forms.Form):
@@ -67,55 +65,24 @@ class SettingsForm(RecoverySettingsForm):
 
     unconfirmed: ConfirmationRequired | None = None
 
-    keep_days = forms.IntegerField(
-        label="Retention in days",
-        min_value=1,
-        max_value=MAX_KEEP_DAYS,
-        help_text="You can recover to any time in this period. Older base backups and WAL are deleted.",
-    )
+    keep_days = _field("keep_days", required=True)
     storage = forms.ModelChoiceField(
-        Storage.objects.none(),
-        label="Storage",
-        empty_label=None,
-        help_text="Only instance-wide storages and those of pgbr superusers can be used.",
+        Storage.objects.none(), empty_label=None, **setting_text(PitrServerSettings, "storage")
     )
     second_storage = forms.ModelChoiceField(
         Storage.objects.none(),
-        label="Second storage",
         required=False,
         empty_label="None",
-        help_text="Base backups and WAL are copied there, and can be recovered without the first storage.",
+        **setting_text(PitrServerSettings, "second_storage"),
     )
-    upload_seconds = forms.IntegerField(
-        label="Upload interval in seconds",
-        required=False,
-        min_value=1,
-        max_value=upload_interval.MAX_UPLOAD_SECONDS,
-    )
-    allow_unlimited_wal = forms.BooleanField(
-        label="Allow unlimited WAL",
-        required=False,
-        help_text="Accept a server without max_slot_wal_keep_size. Its disk can fill up while pgbr is down.",
-    )
-    base_backup_cron = _text_field(
-        "Base backup schedule", "A cron expression. More frequent base backups make recoveries faster."
-    )
-    incremental_cron = _text_field(
-        "Incremental backup schedule",
-        f"A cron expression, such as {DEFAULT_INCREMENTAL_CRON}. Incremental base backups store only changed "
-        "pages, and need PostgreSQL 17.12, 18.7 or later with summarize_wal on. Leave blank for none.",
-        required=False,
-    )
-    drill_cron = _text_field(
-        "Drill schedule",
-        "A cron expression. A drill tests a recovery in a temporary instance. Leave blank for none.",
-        required=False,
-    )
-    timezone = _text_field("Time zone", "The time zone of the schedules, such as Europe/Berlin.")
-    max_retained_bytes = _text_field(
-        "Limit on retained WAL",
-        "If the slot keeps more than this on the server, pgbr drops it, which ends the recovery window.",
-    )
+    allow_unencrypted = _field("allow_unencrypted")
+    upload_seconds = _field("upload_seconds")
+    allow_unlimited_wal = _field("allow_unlimited_wal")
+    base_backup_cron = _field("base_backup_cron", required=True)
+    incremental_cron = _field("incremental_cron")
+    drill_cron = _field("drill_cron")
+    timezone = _field("timezone", required=True)
+    max_retained_bytes = _field("max_retained_wal", required=True)
 
     def __init__(self, request: HttpRequest, database: Database, server: PitrServer | None) -> None:
         if server is None or server.is_being_deleted:
@@ -134,10 +101,8 @@ class SettingsForm(RecoverySettingsForm):
         for choice in (storage, self.fields["second_storage"]):
             assert isinstance(choice, forms.ModelChoiceField)  # noqa: S101
             choice.queryset = allowed_storages().order_by("name")
-        self.fields["upload_seconds"].help_text = (
-            "A longer interval costs fewer requests and can lose more commits. Currently, WAL is uploaded "
-            f"{upload_interval.describe(self.current.upload_seconds)}."
-        )
+        interval = upload_interval.describe(self.current.upload_seconds)
+        self.fields["upload_seconds"].help_text += f" Currently, WAL is uploaded {interval}."
         if server is not None and settings.TRASH_DAYS:
             self.fields["delete_now"] = forms.BooleanField(
                 label="Delete now",
@@ -167,6 +132,7 @@ class SettingsForm(RecoverySettingsForm):
             return self.current
         values = dict(self.cleaned_data)
         values.pop("delete_now", None)
+        del values["allow_unencrypted"]
         return PitrSettings(**values)
 
     @property

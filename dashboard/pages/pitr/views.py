@@ -284,7 +284,14 @@ def _save(request: HttpRequest, database: Database, form: SettingsForm) -> PitrS
     """Apply the form's settings and return the server, or add the refusal to the form and return None."""
     user, typed = current_user(request), request.POST.get("word", "").strip()
     try:
-        return enable_pitr(database, form.settings(), by=user, delete_now=form.deletes_now, confirm=typed)
+        return enable_pitr(
+            database,
+            form.settings(),
+            by=user,
+            delete_now=form.deletes_now,
+            confirm=typed,
+            allow_unencrypted=form.cleaned_data["allow_unencrypted"],
+        )
     except ConfirmationRequired as needed:
         form.unconfirmed = needed
         form.add_error(None, formats.localize_timestamps(str(needed)))

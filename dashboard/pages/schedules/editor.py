@@ -7,7 +7,7 @@ render the same fragments as part of the page.
 from __future__ import annotations
 
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from django.conf import settings
@@ -19,28 +19,29 @@ from django.utils import timezone
 
 from dashboard.pages.backups.forms import DumpForm
 from dashboard.pages.common.base import OwnedAdmin, current_user, requested_row
+from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.views import render_page
 from dashboard.pages.schedules import form_set, retention
 from dashboard.pages.schedules.form_set import FormFactory, InitialValues, ScheduleForms, initial_from_plan
 from dashboard.pages.schedules.helpers import DETAIL_VIEW, USER_ERRORS
 from dashboard.pages.schedules.timing import TimingForm, format_in_zone
 from jobs.databases.editing import unique_name
-from jobs.errors import ConfirmationRequired, InvalidValue
+from jobs.errors import ConfirmationRequired, EncryptionWouldEnd, InvalidValue
 from jobs.models import Database
 from jobs.services import visible_to
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump.options import PRESET_LABELS
+from pgbr.util.declared import UNSET
 from pgbr.util.text import uuid_or_none
 from schedules import services
 from schedules.cron import CronError
 from schedules.cron.zones import zone_names
 from schedules.destructive import ExpiryCheck
 from schedules.models import Schedule
-from schedules.nightly import RERUNS
 from schedules.prune.preview import CopyOutcome, preview_pruning
 from schedules.refresh import rules
 from schedules.retention import Policy
-from schedules.spec import targets_of
+from schedules.spec import SETTINGS, Plan, targets_of
 
 
 @dataclass(frozen=True)
@@ -125,6 +126,8 @@ class ScheduleEditor:
                 parts.options.add_problem(problem)
         except CronError as error:
             parts.timing.add_error(None, str(error))
+        except EncryptionWouldEnd as error:
+            parts.encryption.add_error("allow_unencrypted", with_labels(str(error)))
         except USER_ERRORS as error:
             if isinstance(error, InvalidValue) and error.field in parts.refresh.fields:
                 parts.refresh.add_error(error.field, str(error))
@@ -145,11 +148,15 @@ class ScheduleEditor:
         expiry = None
         if self.schedule is None:
             database = parts.name.cleaned_data["database"]
-            row, saved = None, services.create(database, parts.plan(enabled=True), by=self.by)
+            row, saved = (
+                None,
+                services.create(database, _leave_defaults_open(parts.plan(enabled=True)), by=self.by),
+            )
         else:
             row = Schedule.objects.select_for_update().filter(pk=self.schedule.pk).first() or self.schedule
             expiry = ExpiryCheck(row)
-            saved = services.update(row, parts.plan(enabled=row.enabled), by=self.by)
+            plan, allow = parts.plan(enabled=row.enabled), parts.encryption.cleaned_data["allow_unencrypted"]
+            saved = services.update(row, plan, by=self.by, allow_unencrypted=allow)
         needed = rules.confirmation(row, saved)
         if needed and parts.refresh.cleaned_data["confirm_refresh"] != needed.name:
             raise InvalidValue("confirm_refresh", f"{needed.consequence}. Type {needed.name} to confirm.")
@@ -201,7 +208,6 @@ class ScheduleEditor:
         viewer_zone = timezone.get_current_timezone_name()
         defaults: InitialValues = {
             "rows": [{}],
-            "run_options": {"rerun_failed": RERUNS, "give_way": True},
             "retention": retention.initial_from_preset(retention.DEFAULT_PRESET),
             "timing": {"timezone": viewer_zone if viewer_zone in zone_names() else "UTC"},
         }
@@ -223,6 +229,13 @@ class ScheduleEditor:
             "invalid": parts.has_errors,
         }
         return render_page(self.owner, self.request, "schedules/edit.html", title, **(shown | context))
+
+
+def _leave_defaults_open(plan: Plan) -> Plan:
+    """Let the service decide about the proposed drills, which it omits if they could only fail."""
+    if plan.drill_days == SETTINGS["drill_days"].default and not plan.drill_every:
+        return replace(plan, drill_days=UNSET)
+    return plan
 
 
 def _next_run_message(saved: Schedule) -> str:

@@ -35,8 +35,7 @@ from jobs.models import Database, Storage
 from jobs.services import visible_to
 from pgbr.postgres.dump.options import FIELDS
 from schedules.models import Schedule
-from schedules.nightly import DRILL_DAYS, RERUNS
-from schedules.spec import MAX_STORAGES, PING_URL_FIELDS, Plan, Target
+from schedules.spec import MAX_STORAGES, PING_URL_FIELDS, SETTINGS, Plan, Target
 
 PREFIX = "storages"
 InitialValues = dict[str, Any]  # Field values by form name. The value for "rows" is a list of these.
@@ -161,34 +160,23 @@ class ScheduleForms:
 
     @property
     def has_weekly_drill(self) -> bool:
-        return str(self.drills["drill_days"].value()) == str(DRILL_DAYS)
+        return str(self.drills["drill_days"].value()) == "7"
 
     @property
-    def has_recommended_reruns(self) -> bool:
-        reruns = str(self.run_options["rerun_failed"].value())
-        return reruns == str(RERUNS) and bool(self.run_options["give_way"].value())
+    def gives_way(self) -> bool:
+        return bool(self.run_options["give_way"].value())
 
     @property
     def uses_advanced(self) -> bool:
-        """Return whether the Advanced section contains an error or a non-default value.
-
-        The recommended weekly drill and re-runs do not count, because the section's summary shows them.
-        """
+        """Return whether the Advanced section contains an error or a non-default value."""
         advanced = (self.run_options, self.options, self.drills, self.refresh, self.encryption, self.pings)
-        fields = [self.retention["keep_failed"], *(bound for form in advanced for bound in form)]
-        fields = [bound for bound in fields if bound.name not in self._summarized_fields()]
+        fields = [bound for form in advanced for bound in form]
         return (
             any(form.errors for form in advanced)
             or any(bound.errors or _is_changed(bound) for bound in fields)
             or len(self.rows.forms) > 1
             or any(row.has_rules for row in self.rows.forms)
         )
-
-    def _summarized_fields(self) -> list[str]:
-        names = ["drill_days"] if self.has_weekly_drill else []
-        if self.has_recommended_reruns:
-            names += ["rerun_failed", "give_way"]
-        return names
 
     def plan(self, *, enabled: bool) -> Plan:
         """Return the schedule settings from the valid forms as a `Plan`.
@@ -202,19 +190,16 @@ class ScheduleForms:
             timezone=when["timezone"],
             flags=self.options.cleaned_data["given"],
             enabled=run_options.get("enabled", enabled),
-            skip_missed=run_options["skip_missed"],
             overlap="skip" if run_options["skip_overlap"] else "allow",
-            rerun_failed=run_options["rerun_failed"] or 0,
-            give_way=run_options["give_way"],
             policy=self.retention.policy(),
-            keep_failed=self.retention.cleaned_data["keep_failed"],
             storages=self.rows.targets(),
-            **self.drills.cleaned_data,
             seal_to=self.encryption.cleaned_data["seal_to"],
             **self.pings.cleaned_data,
             refresh_target=self.refresh.cleaned_data["refresh"],
             refresh_sql=self.refresh.cleaned_data["refresh_sql"],
-            refresh_strict=self.refresh.cleaned_data["refresh_strict"],
+            **self.run_options.settings(),
+            **self.drills.settings(),
+            **self.refresh.settings(),
         )
 
 
@@ -273,24 +258,17 @@ def submitted_values(parts: ScheduleForms) -> InitialValues:
 def initial_from_plan(plan: Plan) -> InitialValues:
     """Return the initial form values that represent a `Plan`."""
     rows = [{"storage": t.storage.pk, **initial_from_policy(t.policy)} for t in plan.storages]
+    plain = {name: getattr(plan, name) for name in SETTINGS}
+    target_id = plan.refresh_target and plan.refresh_target.pk
     return {
         "name": {"name": plan.name},
         "timing": initial_from_expression(plan.cron_expression, plan.timezone),
-        "run_options": {
-            "skip_missed": plan.skip_missed,
-            "skip_overlap": plan.overlap == "skip",
-            "rerun_failed": plan.rerun_failed or None,
-            "give_way": plan.give_way,
-        },
+        "run_options": plain | {"skip_overlap": plan.overlap == "skip"},
         "options": option_form.initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
         "rows": rows or [{}],
-        "retention": initial_with_preset(plan.policy) | {"keep_failed": plan.keep_failed},
-        "drills": {name: getattr(plan, name) for name in DrillForm.base_fields},
-        "refresh": {
-            "refresh": plan.refresh_target and plan.refresh_target.pk,
-            "refresh_sql": plan.refresh_sql,
-            "refresh_strict": plan.refresh_strict,
-        },
+        "retention": initial_with_preset(plan.policy),
+        "drills": plain,
+        "refresh": plain | {"refresh": target_id, "refresh_sql": plan.refresh_sql},
         "encryption": {"seal_to": plan.seal_to},
         "pings": {name: getattr(plan, name) for name in PING_URL_FIELDS},
     }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, ClassVar
 
 from django import forms
 from django.contrib.auth.models import User
@@ -10,7 +10,9 @@ from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
+from dashboard.pages.common.setting_fields import setting_field, setting_text
 from dashboard.pages.restore.forms import DatabaseChoice, only_database_id
+from dashboard.resources.schedules import PLAIN_COLUMNS, ScheduleSettings
 from jobs.models import Database
 from jobs.services import ServiceError
 from pgbr.crypto.age import InvalidAgeKey, parse_public_keys
@@ -18,11 +20,9 @@ from schedules.models import Schedule
 from schedules.pings import SUCCESS_URL_HELP
 from schedules.spec import (
     DATABASE_CHANGED_ERROR,
-    MAX_COUNT,
     MAX_NAME_CHARS,
-    MAX_RERUNS,
-    MAX_URL_CHARS,
     PING_URL_FIELDS,
+    SETTINGS,
     validate_ping_url,
 )
 
@@ -78,46 +78,36 @@ class NameForm(forms.Form):
         return values
 
 
-class RunOptionsForm(forms.Form):
+class GroupForm(forms.Form):
+    """A form that also has a field for each setting that `Plan` declares in `group`."""
+
+    group: ClassVar[str]
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for key, column in PLAIN_COLUMNS.items():
+            if SETTINGS[column].group == self.group:
+                self.fields[column] = setting_field(ScheduleSettings, key)
+
+    def settings(self) -> dict[str, Any]:
+        """Return the values of those settings. A blank number is None or, if that is not allowed, 0."""
+        values = {name: value for name, value in self.cleaned_data.items() if name in SETTINGS}
+        for name, value in values.items():
+            if value is None and not SETTINGS[name].nullable:
+                values[name] = 0
+        return values
+
+
+class RunOptionsForm(GroupForm):
     """A form for how a schedule handles missed, overlapping and failed runs.
 
     `enabled` appears only for a new schedule. Existing ones have a one-click toggle, which a form opened
     earlier must not undo.
     """
 
-    skip_missed = forms.BooleanField(
-        label="Skip missed runs",
-        required=False,
-        help_text="After worker downtime, wait for the next scheduled time. By default, one catch-up run "
-        "starts and is marked as late.",
-    )
-    skip_overlap = forms.BooleanField(
-        label="Skip overlapping runs",
-        required=False,
-        help_text="Skip a run if the previous one is still queued or running.",
-    )
-    enabled = forms.BooleanField(
-        label="Enabled",
-        required=False,
-        initial=True,
-        help_text="A disabled schedule runs only when started manually.",
-    )
-    rerun_failed = forms.IntegerField(
-        label="Re-runs after a transient failure",
-        required=False,
-        min_value=0,
-        max_value=MAX_RERUNS,
-        help_text=f"Run a backup again up to this many times (at most {MAX_RERUNS}) after a lost connection, "
-        "a recovery conflict, a storage outage or giving way. Each re-run transfers everything again. Leave "
-        "blank for none.",
-    )
-    give_way = forms.BooleanField(
-        label="Give way to the application",
-        required=False,
-        help_text="A statement such as ALTER TABLE waits for a running backup, and other sessions queue "
-        "behind it. After 30 seconds of that, stop the backup and re-run it. This needs re-runs, and the "
-        "last one never gives way.",
-    )
+    group = "runs"
+    enabled = setting_field(ScheduleSettings, "enabled")
+    skip_overlap = setting_field(ScheduleSettings, "skip_overlap")
 
     def __init__(self, *args: Any, new: bool, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -125,55 +115,30 @@ class RunOptionsForm(forms.Form):
             del self.fields["enabled"]
 
 
-class DrillForm(forms.Form):
+class DrillForm(GroupForm):
     """A form for how often a schedule's backups get a drill (an automatic restore test).
 
     If both intervals are set, whichever comes first applies.
     """
 
-    drill_every = forms.IntegerField(
-        label="Run a drill every N backups",
-        required=False,
-        min_value=1,
-        max_value=MAX_COUNT,
-        help_text="Enter 1 to test every backup.",
-    )
-    drill_days = forms.IntegerField(
-        label="Run a drill every N days",
-        required=False,
-        min_value=1,
-        max_value=MAX_COUNT,
-        help_text="Enter 7 for a weekly drill.",
-    )
-    keep_proven = forms.BooleanField(
-        label="Keep the last tested backup",
-        required=False,
-        help_text="The newest backup that passed a drill is kept, regardless of the retention policy.",
-    )
+    group = "drills"
 
 
-class RefreshForm(forms.Form):
+class RefreshForm(GroupForm):
     """A form for the database that each new backup replaces. The service validates it."""
 
+    group = "refresh"
     refresh = DatabaseChoice(
         Database.objects.none(),
-        label="Database to refresh",
         empty_label="None",
         required=False,
-        help_text="It keeps its own owner, settings and access. One previous copy is kept for Undo.",
+        **setting_text(ScheduleSettings, "refresh"),
     )
-    refresh_sql = forms.CharField(
-        label="Refresh SQL",
-        required=False,
+    refresh_sql = setting_field(
+        ScheduleSettings,
+        "refresh_sql",
         strip=False,
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 6, "class": "vLargeTextField"}),
-        help_text="Runs before the swap, for example to scrub personal data. If it fails, the database stays "
-        "as it was. pgbr's role can read the unscrubbed rows, so the application needs another role.",
-    )
-    refresh_strict = forms.BooleanField(
-        label="Fail on new tables and columns",
-        required=False,
-        help_text="Otherwise, those that are newer than the SQL cause a warning. Changing it accepts them.",
     )
     confirm_refresh = forms.CharField(
         label="Confirmation",
@@ -184,6 +149,7 @@ class RefreshForm(forms.Form):
 
     def __init__(self, by: User, databases: QuerySet[Database], *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.fields["confirm_refresh"] = self.fields.pop("confirm_refresh")  # It comes last.
         field = self.fields["refresh"]
         assert isinstance(field, DatabaseChoice)  # noqa: S101
         field.queryset, field.viewer_id = databases.select_related("user").order_by("name"), by.pk
@@ -194,14 +160,11 @@ class RefreshForm(forms.Form):
 
 class EncryptionForm(forms.Form):
     seal_to = forms.CharField(
-        label="Encryption recipients",
         required=False,
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "class": "vLargeTextField"}),
-        help_text="Optional. To encrypt every new backup in a storage, enable encryption on the storage's "
-        "page instead. Public age keys (age1…) entered here, one per line, are used in addition to the "
-        "storages' keys. Any matching private key can decrypt the backups. If all are lost, the backups "
-        "cannot be recovered.",
+        **setting_text(ScheduleSettings, "encrypt_to"),
     )
+    allow_unencrypted = setting_field(ScheduleSettings, "allow_unencrypted")
 
     def clean_seal_to(self) -> str:
         try:
@@ -210,21 +173,17 @@ class EncryptionForm(forms.Form):
             raise ValidationError(str(error)) from error
 
 
-def _url_field(label: str, help_text: str) -> forms.CharField:
+def _url_field(setting: str, **overrides: Any) -> forms.Field:
     line = forms.TextInput(NO_AUTOFILL_ATTRS | {"inputmode": "url", "placeholder": "https://…"})
-    return forms.CharField(
-        label=label, required=False, max_length=MAX_URL_CHARS, widget=line, help_text=help_text
-    )
+    return setting_field(ScheduleSettings, setting, widget=line, **overrides)
 
 
 class PingForm(forms.Form):
     """A form for a schedule's health check URLs, each validated so that errors appear at its field."""
 
-    ping_success_url = _url_field("Success URL", SUCCESS_URL_HELP)
-    ping_start_url = _url_field("Start URL", "Called when a backup starts.")
-    ping_failure_url = _url_field(
-        "Failure URL", "Called when a backup fails, is cancelled or is interrupted by a worker failure."
-    )
+    ping_success_url = _url_field("health_check_success", help_text=SUCCESS_URL_HELP)
+    ping_start_url = _url_field("health_check_start")
+    ping_failure_url = _url_field("health_check_failure")
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data

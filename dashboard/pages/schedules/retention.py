@@ -9,21 +9,14 @@ from django import forms
 from django.core.exceptions import ValidationError
 
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
+from dashboard.pages.common.setting_fields import setting_field, setting_text
+from dashboard.resources.schedules import ScheduleSettings
 from pgbr.util.text import format_bytes, format_limit, parse_bytes
 from schedules import nightly
 from schedules.models import Schedule
 from schedules.retention import Policy
-from schedules.spec import MAX_BYTES, MAX_COUNT
+from schedules.spec import MAX_BYTES
 
-RULE_FIELD_LABELS = {
-    "keep_last": ("Keep last N", "The newest N backups, regardless of age."),
-    "keep_days": ("Keep within N days", "All backups from the last N days."),
-    "keep_hourly": ("Hourly", "The newest backup of each hour, for N hours."),
-    "keep_daily": ("Daily", "The newest backup of each day, for N days."),
-    "keep_weekly": ("Weekly", "The newest backup of each week, for N weeks."),
-    "keep_monthly": ("Monthly", "The newest backup of each month, for N months."),
-    "keep_yearly": ("Yearly", "The newest backup of each year, for N years."),
-}
 RULE_PHRASES = {
     "keep_last": "last {}",
     "keep_days": "the last {} days",
@@ -36,7 +29,6 @@ RULE_PHRASES = {
 
 DEFAULT_PRESET = "half-year"
 CUSTOM = "custom"
-# A daily rule keeps only the day's newest backup. `keep_days` stops a manual run from expiring earlier ones.
 PRESETS = {
     DEFAULT_PRESET: nightly.POLICY,
     "year": Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=12),
@@ -58,20 +50,17 @@ class RetentionForm(forms.Form):
     """A form for the rules of a retention policy. Leaving all of them empty means no policy."""
 
     keep_size = forms.CharField(
-        label="Size limit",
         required=False,
         max_length=40,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": "50 GB"}),
-        help_text="The oldest backups are deleted until the total fits.",
+        **setting_text(ScheduleSettings, "keep.bytes"),
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        for name, (label, help_text) in RULE_FIELD_LABELS.items():
-            self.fields[name] = forms.IntegerField(
-                label=label, help_text=help_text, required=False, min_value=1, max_value=MAX_COUNT
-            )
-        self.order_fields([*RULE_FIELD_LABELS, "keep_size"])
+        for name in RULE_PHRASES:
+            self.fields[name] = setting_field(ScheduleSettings, name.replace("_", "."))
+        self.order_fields([*RULE_PHRASES, "keep_size"])
 
     def clean_keep_size(self) -> int | None:
         """Return the size limit in bytes. A number without a unit means GB."""
@@ -88,12 +77,12 @@ class RetentionForm(forms.Form):
 
     def policy(self) -> Policy:
         """Return the retention policy entered in the form, which must be valid."""
-        given = {name: self.cleaned_data[name] or None for name in RULE_FIELD_LABELS}
+        given = {name: self.cleaned_data[name] or None for name in RULE_PHRASES}
         return Policy(**given, keep_bytes=self.cleaned_data["keep_size"])
 
     @property
     def rules(self) -> list[forms.BoundField]:
-        return [self[name] for name in (*RULE_FIELD_LABELS, "keep_size")]
+        return [self[name] for name in (*RULE_PHRASES, "keep_size")]
 
     @property
     def has_rules(self) -> bool:
@@ -119,13 +108,6 @@ class ScheduleRetentionForm(RetentionForm):
         "and pinned backups are always kept. Presets with daily backups also keep every backup from the "
         "last 24 hours.",
     )
-    keep_failed = forms.IntegerField(
-        label="Failed runs to keep",
-        required=False,
-        min_value=0,
-        max_value=MAX_COUNT,
-        help_text="The number of failed and cancelled runs to keep with their logs. Default: all.",
-    )
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
@@ -145,7 +127,7 @@ class ScheduleRetentionForm(RetentionForm):
 
 
 def initial_from_policy(policy: Policy) -> dict[str, Any]:
-    values = {name: getattr(policy, name) for name in RULE_FIELD_LABELS}
+    values = {name: getattr(policy, name) for name in RULE_PHRASES}
     return values | {"keep_size": format_limit(policy.keep_bytes) if policy.keep_bytes else None}
 
 

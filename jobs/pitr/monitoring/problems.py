@@ -330,8 +330,8 @@ def _unlimited_wal(server: PitrServer) -> Iterator[PitrProblem]:
             "replication slot can fill the server's disk."
         )
         remedy = (
-            "Set a limit that the disk can hold on every node, or allow unlimited WAL "
-            "(`--allow-unlimited-wal`). With Patroni, use `patronictl edit-config`. Otherwise, run one "
+            "Set a limit that the disk can hold on every node, or use "
+            "`--allow-unlimited-wal`. With Patroni, use `patronictl edit-config`. Otherwise, run one "
             f"statement at a time as a PostgreSQL superuser: {LIMIT_SQL}"
         )
         yield PitrProblem(server.name, Kind.UNLIMITED_WAL, detail, remedy)

@@ -26,6 +26,7 @@ from jobs.models.pitr import (
 from jobs.pitr.recovery.settings import validate_recovery_settings
 from jobs.pitr.servers import lock_server, require_superuser
 from jobs.pitr.wal.upload_interval import MAX_UPLOAD_SECONDS
+from pgbr.util.declared import declared_settings, setting
 
 STORAGE_ADVICE = f"Add a storage and select it for the database or its recovery data, or {SET_DEFAULT}."
 MAX_KEEP_DAYS = 3650
@@ -42,16 +43,44 @@ class PitrSettings:
     PostgreSQL settings for the temporary server.
     """
 
-    keep_days: int = DEFAULT_KEEP_DAYS
+    keep_days: int = setting(
+        DEFAULT_KEEP_DAYS,
+        "Retention in days",
+        "The days that stay recoverable. Older base backups and WAL are deleted.",
+        limits=(1, MAX_KEEP_DAYS),
+    )
     storage: Storage | None = None
-    base_backup_cron: str = DEFAULT_BASE_BACKUP_CRON
-    drill_cron: str = DEFAULT_DRILL_CRON
-    timezone: str = "UTC"
-    allow_unlimited_wal: bool = False
+    base_backup_cron: str = setting(
+        DEFAULT_BASE_BACKUP_CRON,
+        "Base backup schedule",
+        "When to take full base backups, as a cron expression.",
+    )
+    drill_cron: str = setting(
+        DEFAULT_DRILL_CRON,
+        "Drill schedule",
+        "When to test a recovery, as a cron expression. Empty means never.",
+    )
+    timezone: str = setting("UTC", "Time zone", "The time zone of the schedules, such as Europe/Berlin.")
+    allow_unlimited_wal: bool = setting(
+        False,
+        "Allow unlimited WAL",
+        "Accept an unlimited max_slot_wal_keep_size, which can fill the server's disk while pgbr is down.",
+    )
     max_retained_bytes: int = DEFAULT_MAX_RETAINED_BYTES
     recovery_settings: dict[str, str] = field(default_factory=dict)
-    incremental_cron: str = DEFAULT_INCREMENTAL_CRON
-    upload_seconds: int = DEFAULT_UPLOAD_SECONDS
+    incremental_cron: str = setting(
+        DEFAULT_INCREMENTAL_CRON,
+        "Incremental backup schedule",
+        "When to take incremental base backups, which need PostgreSQL 17.12, 18.7 or later with "
+        "summarize_wal on. Empty means never.",
+    )
+    upload_seconds: int = setting(
+        DEFAULT_UPLOAD_SECONDS,
+        "Upload interval in seconds",
+        "The seconds between uploads of new WAL. A longer interval costs fewer requests and can lose more "
+        "commits.",
+        limits=(1, MAX_UPLOAD_SECONDS),
+    )
     second_storage: Storage | None = None
 
     @classmethod
@@ -72,15 +101,12 @@ class PitrSettings:
 
     def validate(self) -> None:
         """Raise `InvalidValue`. The cron expressions are checked by `schedules.pitr_schedules`."""
-        if not 1 <= self.keep_days <= MAX_KEEP_DAYS:
-            raise InvalidValue("keep_days", f"Keep between 1 and {MAX_KEEP_DAYS:,} days.")
+        for name, declared in SETTINGS.items():
+            if problem := declared.problem(getattr(self, name)):
+                raise InvalidValue(name, f"The value {problem}.")
         if not MIN_RETAINED_BYTES <= self.max_retained_bytes <= MAX_RETAINED_BYTES:
             raise InvalidValue(
                 "max_retained_bytes", "The limit on retained WAL must be between 64 MB and 1 PB."
-            )
-        if not 1 <= self.upload_seconds <= MAX_UPLOAD_SECONDS:
-            raise InvalidValue(
-                "upload_seconds", f"The upload interval must be between 1 and {MAX_UPLOAD_SECONDS:,} seconds."
             )
         validate_recovery_settings(self.recovery_settings)
         for name, storage in (("storage", self.storage), ("second_storage", self.second_storage)):
@@ -90,6 +116,9 @@ class PitrSettings:
                     f"The storage {storage.name!r} cannot be used, because its owner could read every "
                     "database on the server. Choose an instance-wide storage or a pgbr superuser's.",
                 )
+
+
+SETTINGS = declared_settings(PitrSettings)
 
 
 def parse_recovery_settings(lines: Iterable[str]) -> dict[str, str]:
@@ -140,7 +169,7 @@ def default_storage_for(database: Database) -> Storage | None:
     return own or optional_default_storage()
 
 
-def find_allowed_storage(name: str, by: User, setting: str = "storage") -> Storage:
+def find_allowed_storage(name: str, by: User, key: str = "storage") -> Storage:
     """Return the allowed storage with this name, preferring the user's own. Raise `InvalidValue`."""
     rows = list(allowed_storages().order_by("name"))
     named = [each for each in rows if each.name == name]
@@ -149,7 +178,7 @@ def find_allowed_storage(name: str, by: User, setting: str = "storage") -> Stora
         return preferred
     known = ", ".join(each.name for each in rows[:10]) or "none"
     reason = "Several pgbr superusers have a" if named else "There is no instance-wide or pgbr superuser's"
-    raise InvalidValue(setting, f"{reason} storage named {name[:100]!r}. Available: {known}.")
+    raise InvalidValue(key, f"{reason} storage named {name[:100]!r}. Available: {known}.")
 
 
 def _preferred_storage(storages: list[Storage], by: User) -> Storage | None:

@@ -141,7 +141,7 @@ def wal_limit(facts: SourceFacts, settings: PitrSettings) -> Finding:
     )
     if settings.allow_unlimited_wal:
         return Finding("warn", title, detail, remedy)
-    accept = "To accept that risk, allow unlimited WAL (`--allow-unlimited-wal`)."
+    accept = "To accept that risk, use `--allow-unlimited-wal`."
     return Finding("stop", title, f"{detail} {accept}", remedy)
 
 

@@ -23,6 +23,7 @@ RECOVERY_CONFLICT_HINT = (
     "the dump's duration, or dump from the primary. hot_standby_feedback = on prevents only the conflicts "
     "with VACUUM."
 )
+TLS_MODE_HINT = f"To change the TLS mode, run `{command('database edit NAME --sslmode MODE')}`."
 UNREACHABLE = "The server is unreachable."
 CLOSED_HINT = "The server closed the connection. Check its log."
 LOCK_HINT = "Another session holds a lock on a table. Try again later, or increase the lock wait timeout."
@@ -55,14 +56,14 @@ HINTS = (
         r"timeout expired|timed out|connection timeout",
         f"{UNREACHABLE} Check the host, port and firewall.",
     ),
-    (r"server does not support SSL", "Choose another TLS mode, or enable ssl on the server."),
+    (r"server does not support SSL", f"Enable ssl on the server. {TLS_MODE_HINT}"),
     (
         r"certificate verify failed|self-signed|signature failure",
-        "The server's certificate is not signed by the given CA.",
+        f"The server's certificate is not signed by the given CA. {TLS_MODE_HINT}",
     ),
     (
         r"does not match host name",
-        ("The server's certificate is for another host name. sslmode=verify-ca skips this check."),
+        f"The server's certificate is for another host name, which verify-ca accepts. {TLS_MODE_HINT}",
     ),
     (r"database .* does not exist", "The database was dropped or renamed, or its name is misspelled."),
     (r"role .* does not exist", "Check the user in the connection settings."),

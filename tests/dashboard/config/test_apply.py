@@ -83,14 +83,14 @@ def test_documented_table_of_config_keys_matches_the_code() -> None:
 def test_settings_omitted_from_the_config_file_return_to_their_defaults(
     apply: Apply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    apply(SHOP + "protected = true\n" + NIGHTLY + "keep = { daily = 7, last = 2 }")
+    apply(SHOP + "concurrency_limit = 2\n" + NIGHTLY + "keep = { daily = 7, last = 2 }")
     Schedule.objects.update(next_run_at=(due := timezone.now()))
     monkeypatch.setenv("SHOP_URL", f"postgresql://app:{PASSWORD}2@db.example.com/shop")
 
     said = apply(NIGHTLY + "keep.daily = 3\n" + SHOP)
 
     assert said.out.splitlines()[:-1] == [
-        "~ databases.shop", "    protected: true -> false", "    url: (secret changed)",
+        "~ databases.shop", "    concurrency_limit: 2 -> (not set)", "    url: (secret changed)",
         "~ schedules.nightly", "    keep.daily: 7 -> 3", "    keep.last: 2 -> (not set)",
     ]  # fmt: skip
     assert Schedule.objects.get().next_run_at == due
@@ -107,8 +107,8 @@ def test_omitting_encrypt_to_does_not_turn_encryption_off(
 
     assert Storage.objects.get(name="disk").seal_to == Schedule.objects.get().seal_to == key
     assert said.out.startswith("No changes")
-    assert "storages.disk stays encrypted" in said.err
-    assert "schedules.nightly stays encrypted" in said.err
+    assert "storages.disk.encrypt_to keeps its value" in said.err
+    assert "schedules.nightly.encrypt_to keeps its value" in said.err
     apply(f"{disk(tmp_path)}encrypt_to = []\n{SHOP}{NIGHTLY}encrypt_to = []")
     assert Storage.objects.get(name="disk").seal_to == Schedule.objects.get().seal_to == ""
 

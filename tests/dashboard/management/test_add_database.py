@@ -128,7 +128,7 @@ def test_add_database_error_names_a_missing_ca_file(
     said = call("add_database", "shop", "--url", "-", "--ca-file", missing, stdin=url)
 
     assert said.code == 2
-    assert missing in said.err
+    assert "--ca-file: the file cannot be read" in said.err
 
 
 def test_add_database_reads_the_connection_from_a_psql_command_on_stdin(

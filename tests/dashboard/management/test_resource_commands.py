@@ -279,7 +279,7 @@ def test_schedule_settings_can_be_set_and_unset(call: Call, objects: None) -> No
     before = SCHEDULES.read(Schedule.objects.get())
     options = [
         "--timezone=Asia/Tokyo", "--storage=nas", f"--encrypt-to={PUBLIC_KEY}", "--skip-missed",
-        "--skip-overlap", "--keep-bytes=5GB", "--keep-tested", "--keep-failed=0", "--drill-every=2",
+        "--skip-overlap", "--keep-bytes=5GB", "--no-keep-tested", "--keep-failed=0", "--drill-every=2",
         "--drill-days=3", "--health-check-failure=https://monitor.test/", "--schema-only", "--format=plain",
         "--rerun-failed=2",
     ]  # fmt: skip
@@ -289,11 +289,10 @@ def test_schedule_settings_can_be_set_and_unset(call: Call, objects: None) -> No
         assert call("edit_schedule", "nightly", option).code == 0
         assert SCHEDULES.read(Schedule.objects.get()) != old, option
 
-    assert (
-        call("edit_schedule", "nightly", *(f"--unset={each[2:].partition('=')[0]}" for each in options)).code
-        == 0
-    )
-    assert SCHEDULES.read(Schedule.objects.get()) == before
+    names = [option[2:].partition("=")[0].removeprefix("no-") for option in options]
+    assert call("edit_schedule", "nightly", *(f"--unset={name}" for name in [*names, "give-way"])).code == 0
+    turned_off = {"drill_days": 0, "rerun_failed": 0, "keep_tested": False, "give_way": False}
+    assert SCHEDULES.read(Schedule.objects.get()) == before | turned_off
 
 
 def test_edit_schedule_keeps_per_storage_retention_and_warns_about_it(call: Call, objects: None) -> None:

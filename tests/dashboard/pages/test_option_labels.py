@@ -96,8 +96,8 @@ def test_flag_to_label_conversion_leaves_commands_and_unknown_flags_unchanged(me
         ("Run `pgbr storage declare-lost --host h`.", "Use “Declare host h lost” on the storage's page."),
         ("Enter it on its page, or run `pgbr database add`.", "Enter it on its page."),
         (
-            "Allow unlimited WAL (`--allow-unlimited-wal`).",
-            "Allow unlimited WAL (in the settings of point-in-time recovery).",
+            "Use `--allow-unlimited-wal`.",
+            "Use “Allow unlimited WAL” in the server's settings.",
         ),
         ("Wait, or run `pgbr runworker`.", "Wait, or run `pgbr runworker`."),
     ],

@@ -18,9 +18,9 @@ def test_the_guide_creates_the_buttons_schedule_and_stores_its_backup(guide, sho
     page = guide("schedules.md")
     page.run(until="schedule run")
     schedule = Schedule.objects.get()
-    assert (schedule.cron_expression, schedule.drill_days) == (nightly.CRON, nightly.DRILL_DAYS)
+    assert (schedule.cron_expression, schedule.drill_days) == (nightly.CRON, 7)
     assert Policy.of(schedule) == nightly.POLICY
-    assert (schedule.rerun_failed, schedule.give_way) == (nightly.RERUNS, True)
+    assert (schedule.rerun_failed, schedule.give_way) == (3, True)
     assert f"{schedule.next_run_at.astimezone(ZoneInfo('Europe/Berlin')):%H:%M}" == "03:30"
 
     # A drill would start after the backup, and change the listings at an unknown moment.

@@ -39,7 +39,9 @@ SCHEDULE = (
 )
 STORAGE = f'[storages.spare]\ntype = "local"\ndirectory = "ROOT/spare"\n{ENCRYPTION}'
 CHANNEL = '[channels.ops]\ntype = "webhook"\naddress = { env = "HOOK" }\n'
-SERVER = '[pitr.shop]\nstorage = "first"\nsecond_storage = "second"\nkeep_days = 30\n'
+SERVER = (
+    '[pitr.shop]\nstorage = "first"\nsecond_storage = "second"\nkeep_days = 30\nallow_unencrypted = true\n'
+)
 BUCKET = (
     '[storages.locked]\nendpoint = "ENDPOINT"\nbucket = "locked"\naccess_key_id = "key"\n'
     'secret_access_key = { env = "HOOK" }\nextend_locks = true\n'
@@ -142,7 +144,7 @@ CHANGES = {
         ("pitr/{server}/settings", {"keep_days": 7}),
         "pitr enable shop --keep-days 7",
         ("PATCH /pitr/servers/shop", {"keep_days": 7}),
-        ("keep_days = 30\n", ""),
+        ("keep_days = 30", "keep_days = 7"),
         asks="api",
         loss=LOST_PERIOD,
     ),
@@ -151,7 +153,7 @@ CHANGES = {
         ("pitr/{server}/settings", {"second_storage": ""}),
         "pitr enable shop --no-second-storage",
         ("PATCH /pitr/servers/shop", {"second_storage": None}),
-        ('second_storage = "second"\n', ""),
+        ('second_storage = "second"', 'second_storage = ""'),
         loss="in the second storage 'second'",
     ),
     "disable recovery": Change(
@@ -244,7 +246,7 @@ CHANGES = {
         ("jobs/database/{database}/change", {"protected": None}),
         "database edit blog --no-protected",
         ("PATCH /databases/blog", {"protected": False}),
-        ("protected = true\n", ""),
+        ("protected = true", "protected = false"),
     ),
     "delete a database": Change(
         lacks(Database, name="blog"),
@@ -321,7 +323,7 @@ CHANGES = {
         ("schedules/schedule/{schedule}/edit", {"keep_proven": None}),
         "schedule edit nightly --unset keep-tested",
         ("PATCH /schedules/nightly", {"keep_tested": False}),
-        ("last = 3 }\nkeep_tested = true", "last = 2 }"),
+        ("last = 3 }\nkeep_tested = true", "last = 2 }\nkeep_tested = false"),
         asks="command api",
         name="nightly",
         loss="deletes 1 existing backup|will delete these backups",
@@ -335,7 +337,7 @@ CHANGES = {
         ("jobs/storage/{bucket}/change", {"extend_locks": None}),
         "storage edit locked --no-extend-locks --no-check",
         ("PATCH /storages/locked", {"extend_locks": False}),
-        ("extend_locks = true\n", ""),
+        ("extend_locks = true", "extend_locks = false"),
     ),
     "abandon deletions": Change(
         lacks(BackupCopy, state="deleting"),

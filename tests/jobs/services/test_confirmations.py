@@ -170,6 +170,15 @@ def test_recovery_data_stays_for_the_trash_days_and_changing_back_saves_it(insta
     assert stored.spans(PitrServer.objects.get()) == [(22.5 if change is SHORTER_WINDOW else 20.5, 30)]
 
 
+@pytest.mark.parametrize("interface", ["page", "command", "api"])
+def test_confirmed_shorter_window_still_has_its_grace_period(instance, interface):
+    instance.make(SHORTER_WINDOW, interface, confirmed=True)
+
+    assert SHORTER_WINDOW.is_made()
+    assert instance.lost_files(days_later=6) == []
+    assert instance.lost_files(days_later=2)
+
+
 def test_shortening_twice_keeps_the_longest_window(instance):
     for days in (7, 3):
         assert LOST_PERIOD in instance.call("pitr enable", "shop", "--keep-days", str(days)).err

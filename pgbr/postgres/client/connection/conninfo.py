@@ -94,7 +94,8 @@ class Conninfo:
     ) -> Conninfo:
         """Build connection parameters from a URL and TLS settings, or raise `InvalidConninfo`.
 
-        The TLS arguments override the URL. `trusted`, which is set when the owner is a superuser, allows Unix
+        The TLS arguments override the URL. Without a mode, certificates imply the safest that they allow.
+        `trusted`, which is set when the owner is a superuser, allows Unix
         sockets and options that read the worker's files.
         """
         values = url.parse_url(text, trusted=trusted)
@@ -104,6 +105,11 @@ class Conninfo:
         user, dbname, password = values.pop("user"), values.pop("dbname"), values.pop("password", "")
         options = {**values, **({"sslmode": sslmode} if sslmode else {})}
         ca_pem, cert_pem, key_pem = ca_pem.strip(), cert_pem.strip(), key_pem.strip()
+        # libpq's default, prefer, would log in without TLS if the certificates do not fit.
+        if ca_pem or options.get("sslrootcert"):
+            options.setdefault("sslmode", "verify-full")
+        elif cert_pem or options.get("sslcert"):
+            options.setdefault("sslmode", "require")
         _check_tls(options, ca_pem, cert_pem, key_pem)
         if ssh:
             _check_tunnel(host, options.get("hostaddr", ""))

@@ -245,7 +245,7 @@ def test_retention_and_dump_presets_fill_their_own_form_fields_and_keep_the_othe
     page = ada.client.post(ADD, new(ada, step="keep:week", keep_daily="9", no_comments="on", keep_failed="3"))
     parts = page.context["parts"]
     assert (parts.retention["keep_last"].value(), parts.retention["keep_daily"].value()) == (7, None)
-    assert parts.retention["keep_failed"].value() == "3"
+    assert parts.run_options["keep_failed"].value() == "3"
     assert parts.options["no_comments"].value()
     page = ada.client.post(ADD, new(ada, step="preset:sql", keep_daily="9"))
     assert page.context["parts"].options["format"].value() == "plain"

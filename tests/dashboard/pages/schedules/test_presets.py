@@ -82,7 +82,7 @@ def test_advanced_form_section_stays_collapsed_while_it_holds_only_defaults(ada:
 
 
 def test_schedule_form_summarizes_the_weekly_drill_and_keeps_it_on_save(ada: Belongings) -> None:
-    assert "set to weekly" not in ada.client.get(ADD).text
+    assert "set to weekly" in ada.client.get(ADD).text
     url = step_of(nightly.ensure_schedule(ada.database, "UTC", by=ada.user)[0], "edit")
     form = form_of(ada, url)
     for response in (ada.client.get(url), ada.client.post(url, form.sent(name=""))):
@@ -99,7 +99,7 @@ def test_advanced_form_section_is_expanded_for_any_non_default_setting_in_it(ada
         {"keep_failed": 0},
         {"drill_days": 3},
         {"drill_days": 7, "drill_every": 2},
-        {"keep_proven": True},
+        {"keep_proven": False},
         {"seal_to": PUBLIC_KEY},
         {"ping_success_url": "https://monitor.test/a"},
         {"flags": {"format": "plain"}},
@@ -116,7 +116,7 @@ def test_advanced_form_section_is_expanded_after_its_errors_or_button_presses(ad
     form = form_of(ada, ADD)
     changes: list[dict[str, Any]] = [
         {"keep_failed": "many"},
-        {"drill_every": "0"},
+        {"drill_every": "-1"},
         {"seal_to": "not a key"},
         {"ping_start_url": "ftp://monitor.test/"},
         {"jobs": "0"},
