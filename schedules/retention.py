@@ -103,8 +103,9 @@ class Candidate:
     """A good copy of a completed backup, as input to a retention decision.
 
     `taken_at` is the backup's scheduled time, or else its start time, as an aware datetime. `size` is in
-    bytes. `tested` means that it passed a drill; the newest such candidate is always kept. `alarmed` means
-    that it has an unacknowledged anomaly alert.
+    bytes. `tested` means that it passed a drill; the newest such candidate is always kept. So is a newer
+    one that is `tested_with_gaps`, because some databases never get a better result. `alarmed` means that it
+    has an unacknowledged anomaly alert.
     """
 
     id: UUID
@@ -114,6 +115,7 @@ class Candidate:
     tested: bool = False
     alarmed: bool = False
     coverage: Coverage = Coverage.FULL
+    tested_with_gaps: bool = False
 
     @property
     def hold_reasons(self) -> list[str]:
@@ -144,14 +146,14 @@ def apply_policy(
     """
     ordered = sorted(candidates, key=lambda each: (each.taken_at.astimezone(UTC), each.id), reverse=True)
     reasons: dict[UUID, list[str]] = {}
-    protected: set[UUID | None] = set()
+    protected: set[UUID] = set()
     for coverage in {each.coverage for each in ordered}:
         competing = [each for each in ordered if each.coverage >= coverage]
         found = _keep_reasons(competing, policy, now, zone)
         if competing[0] is not ordered[0] and coverage in NEWEST_REASON_BY_COVERAGE:
             found[competing[0].id][0] = NEWEST_REASON_BY_COVERAGE[coverage]
         reasons |= {each.id: found[each.id] for each in competing if each.coverage == coverage}
-        protected |= {competing[0].id, _newest_tested(competing)}
+        protected |= {competing[0].id, *_last_tested(competing)}
     if policy.keep_bytes:
         _apply_size_limit(ordered, reasons, policy.keep_bytes, protected)
     keep = {each.id: reasons[each.id] for each in ordered if reasons[each.id]}
@@ -163,7 +165,7 @@ def _keep_reasons(
 ) -> dict[UUID, list[str]]:
     reasons: dict[UUID, list[str]] = {each.id: each.hold_reasons for each in ordered}
     reasons[ordered[0].id].insert(0, NEWEST_REASON)
-    if (tested := _newest_tested(ordered)) is not None:
+    for tested in _last_tested(ordered):
         reasons[tested].append(TESTED_REASON)
     if not policy.has_selection_rules:
         reason = "within the size limit" if policy.keep_bytes else "no retention policy"
@@ -182,8 +184,11 @@ def _keep_reasons(
     return reasons
 
 
-def _newest_tested(ordered: list[Candidate]) -> UUID | None:
-    return next((each.id for each in ordered if each.tested), None)
+def _last_tested(ordered: list[Candidate]) -> set[UUID]:
+    """Return the newest backup that passed a drill, and the newest that passed with or without gaps."""
+    passed = [each.id for each in ordered if each.tested]
+    restored = [each.id for each in ordered if each.tested or each.tested_with_gaps]
+    return {*passed[:1], *restored[:1]}
 
 
 def _keep_newest_per_period(
@@ -203,7 +208,7 @@ def _keep_newest_per_period(
 
 
 def _apply_size_limit(
-    ordered: list[Candidate], reasons: dict[UUID, list[str]], max_bytes: int, protected: set[UUID | None]
+    ordered: list[Candidate], reasons: dict[UUID, list[str]], max_bytes: int, protected: set[UUID]
 ) -> None:
     """Expire the oldest unprotected backups until the rest fit into `max_bytes`.
 

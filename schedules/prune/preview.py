@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from django.conf import settings
 from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone
@@ -115,15 +116,54 @@ def decide_for_storage(
     deletion. `at` is the time of the decision, by default now.
     """
     rows = candidate_copies(schedule_id) if copies is None else copies
-    found = rows.filter(storage_id=storage_id).annotate(moment=deletion.retention_time("backup__"))
-    columns = found.annotate(alarmed=open_alarms("backup__")).values_list(
+    candidates = _candidates(rows.filter(storage_id=storage_id), policies)
+    return apply_policy(candidates, policies.for_storage(storage_id), at or timezone.now(), policies.zone)
+
+
+def displaced_by_extra_runs(schedule_id: UUID, storage_id: UUID, policies: StoragePolicies) -> set[UUID]:
+    """Return the backups in a storage that the policy kept until an extra run of the schedule added one.
+
+    People start extra runs after an accident, so the displaced backup may be the last good one. Runs from
+    before the trash's period are ignored, because what they displaced would have left the trash by now.
+    """
+    now, policy = timezone.now(), policies.for_storage(storage_id)
+    extra_runs = _extra_runs(schedule_id, since=now - timedelta(days=settings.TRASH_DAYS))
+    if not extra_runs:
+        return set()
+    candidates = _candidates(candidate_copies(schedule_id).filter(storage_id=storage_id), policies)
+    displaced: set[UUID] = set()
+    for run in candidates:
+        if run.id in extra_runs:
+            earlier = [each for each in candidates if each.taken_at < run.taken_at]
+            kept_before = apply_policy(earlier, policy, now, policies.zone).keep
+            expired_after = apply_policy([*earlier, run], policy, now, policies.zone).delete
+            displaced |= kept_before.keys() & expired_after
+    return displaced
+
+
+def _extra_runs(schedule_id: UUID, since: datetime) -> set[UUID]:
+    """Return the schedule's runs that a user started, and their re-runs."""
+    runs = BackupJob.with_expired.filter(schedule_id=schedule_id, created_at__gt=since).order_by("created_at")
+    found, rerun_times = set(), set()
+    for run_id, slot, rerun_at in runs.values_list("id", "slot", "rerun_at"):
+        if slot is None or slot in rerun_times:
+            found.add(run_id)
+            rerun_times.add(rerun_at)
+    return found
+
+
+def _candidates(copies: QuerySet[BackupCopy], policies: StoragePolicies) -> list[Candidate]:
+    found = copies.annotate(moment=deletion.retention_time("backup__"), alarmed=open_alarms("backup__"))
+    columns = found.values_list(
         "backup_id", "moment", "size", "backup__pinned", "backup__proof", "alarmed", "backup__flags"
     )
     candidates = []
     for id_, taken_at, size, pinned, proof, alarmed, flags in columns:
-        tested, coverage = policies.keep_proven and proof == Proof.PROVEN, scope_of(flags).coverage
-        candidates.append(Candidate(id_, taken_at, size or 0, pinned, tested, alarmed, coverage))
-    return apply_policy(candidates, policies.for_storage(storage_id), at or timezone.now(), policies.zone)
+        tested = policies.keep_proven and proof == Proof.PROVEN
+        with_gaps = policies.keep_proven and proof == Proof.PARTLY
+        coverage = scope_of(flags).coverage
+        candidates.append(Candidate(id_, taken_at, size or 0, pinned, tested, alarmed, coverage, with_gaps))
+    return candidates
 
 
 def expired_copies(schedule: Schedule) -> set[tuple[UUID, UUID]]:

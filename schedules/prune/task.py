@@ -1,6 +1,7 @@
 """Enforcement of retention policies.
 
-Expired copies are deleted. Those that expire only because a policy was tightened get a grace period first.
+Expired copies are deleted. Those that expire only because a policy was tightened, or because of an extra
+run, get a grace period first.
 
 Each storage is pruned separately, and its newest good copy is always kept:
 `jobs.catalog.deletion.mark_expired` checks every condition again while the rows are locked.
@@ -33,6 +34,7 @@ from schedules.prune.policies import StoragePolicies
 from schedules.prune.preview import (
     candidate_copies,
     decide_for_storage,
+    displaced_by_extra_runs,
     expired_copies,
     good_schedule_copies,
     needed_as_source,
@@ -118,12 +120,18 @@ def prune_schedule(schedule: Schedule, *, unreachable: set[UUID] | None = None) 
 def _mark_expired(schedule_id: UUID, storage_id: UUID) -> None:
     """Mark one storage's expired copies for deletion, locking the schedule against policy changes."""
     row = Schedule.objects.select_for_update(no_key=True).filter(id=schedule_id).first()
-    if row is not None:
-        decided = decide_for_storage(row.id, storage_id, StoragePolicies.of(row))
-        refused = candidate_copies(row.id).filter(storage_id=storage_id, next_attempt_at__isnull=False)
-        deletion.cancel_deletion(refused.filter(backup_id__in=decided.keep))
-        if decided.delete:
-            deletion.mark_expired(row.id, storage_id, set(decided.delete) - needed_as_source(decided.delete))
+    if row is None:
+        return
+    policies = StoragePolicies.of(row)
+    decided = decide_for_storage(row.id, storage_id, policies)
+    here = candidate_copies(row.id).filter(storage_id=storage_id)
+    deletion.cancel_deletion(here.filter(next_attempt_at__isnull=False, backup_id__in=decided.keep))
+    if not decided.delete:
+        return
+    expired = set(decided.delete) - needed_as_source(decided.delete)
+    displaced = expired & displaced_by_extra_runs(row.id, storage_id, policies)
+    here.filter(backup_id__in=displaced).update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
+    deletion.mark_expired(row.id, storage_id, expired - displaced)
 
 
 def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:

@@ -52,6 +52,7 @@ def backup(database: Database, storage: Storage) -> Backup:
         status = columns.setdefault("status", "completed")
         row = {"user": database.user, "database": database, "database_name": database.name} | columns
         row |= {"started_at": at, "completed_at": at, "schedule_id": schedule and schedule.id}
+        row.setdefault("slot", at if schedule else None)
         if status != "completed":
             return _at(at, BackupJob.objects.create(**row))
         made = _at(at, _completed(row))
