@@ -31,6 +31,7 @@ from jobs.services import ServiceError
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.dump.scope import for_full_backup
 from schedules import services
 from schedules.cron import CronError
 from schedules.models import Schedule
@@ -171,9 +172,13 @@ def _copy_schedule(database: Database, row: Database, result: ScanResult) -> Non
 
 
 def copied_plan(template: Schedule, row: Database) -> Plan:
-    """Return the settings of an enabled copy of a schedule for another database."""
+    """Return the settings of an enabled copy of a schedule for another database.
+
+    The copy makes full backups, because a selection of tables says nothing about that database.
+    """
+    plan = services.plan_to_copy(template)
     name = unique_name(f"{template.name} {row.name}", services.taken_names(row.user_id))
-    return replace(services.plan_to_copy(template), name=name, enabled=True)
+    return replace(plan, name=name, enabled=True, flags=for_full_backup(plan.flags))
 
 
 def unscheduled_databases(database: Database) -> list[Database]:

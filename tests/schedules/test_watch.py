@@ -213,6 +213,28 @@ def test_auto_discovery_reports_an_unreachable_server_and_keeps_known_databases(
     assert seen["vanished"] == []
 
 
+@pytest.mark.parametrize(
+    "partial",
+    [
+        {"tables": ["orders"]},
+        {"schemas": ["sales"]},
+        {"schema_only": True},
+        {"data_only": True, "disable_triggers": True},
+        {"section": ["pre-data"]},
+        {"exclude_table_data": ["*"]},
+    ],
+)
+def test_discovered_database_gets_full_backups_from_a_template_with_partial_ones(
+    watched: Database, nightly: Schedule, server: Server, partial: dict[str, object]
+) -> None:
+    server.make("crm")
+    Schedule.objects.update(flags={"format": "tar", **partial})
+
+    assert scan_now(watched)["problems"] == []
+
+    assert Schedule.objects.exclude(pk=nightly.pk).get().flags == {"format": "tar"}
+
+
 def test_auto_discovery_adds_no_database_while_the_template_schedule_is_invalid(
     watched: Database, nightly: Schedule, server: Server
 ) -> None:

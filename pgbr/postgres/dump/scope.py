@@ -131,6 +131,14 @@ def scope_of(flags: object) -> Scope:
     return Scope(kind, tuple(selection), tuple(_omissions(given)))
 
 
+def for_full_backup(flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the flags without those that make a backup partial. Exclusions of single objects stay."""
+    limiting = {*SELECTING, "section", "schema_only", "data_only", "disable_triggers", "enable_row_security"}
+    if _excludes_all_rows(flags):
+        limiting.update(EXCLUDING_ROWS)
+    return {name: value for name, value in flags.items() if name not in limiting}
+
+
 def _omissions(flags: Mapping[str, Any]) -> list[str]:
     """Return a phrase for each thing that the flags leave out of a backup."""
     omissions = _pattern_phrases(flags, EXCLUDING)
