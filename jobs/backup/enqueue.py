@@ -16,7 +16,7 @@ from django.db.models.functions import Now
 from jobs.access.audit import record_action
 from jobs.access.roles import require_backup_role, visible_to
 from jobs.catalog.expiry import KeepOptions
-from jobs.catalog.storages import require_destination, usable_storages
+from jobs.catalog.storages import find_default_storage, require_destination, usable_storages
 from jobs.catalog.usable_copies import lost_message
 from jobs.databases.admission_rules import dump_needs
 from jobs.errors import NotFound, ServiceError
@@ -31,6 +31,9 @@ from pgbr.util.text import uuid_or_none
 
 # An idle worker can claim a job between the two clicks of a double click.
 DOUBLE_CLICK_WINDOW = timedelta(seconds=10)
+ALLOW_UNENCRYPTED_HELP = (
+    "Leave the backup unencrypted if its storage is, although the database's other backups are encrypted."
+)
 
 
 @transaction.atomic
@@ -48,10 +51,12 @@ def enqueue_backup(
     pin: bool = False,
     expire_days: int | None = None,
     schedule_name: str = "",
+    allow_unencrypted: bool = False,
 ) -> UUID:
     """Enqueue a backup on behalf of the database's owner, and return the job's id.
 
-    The backup moves to the trash `expire_days` after it completes, but not while it is pinned.
+    The backup moves to the trash `expire_days` after it completes, but not while it is pinned. If the
+    database's other backups are encrypted, so is one without a schedule, unless `allow_unencrypted` is set.
 
     Raise `InvalidFlags` with every problem in `flags` (see `DumpFlags`), `InvalidValue`
     for the label or the expiry, `NotFound`, or `ServiceError` if a manual backup's storage is lost or
@@ -66,6 +71,8 @@ def enqueue_backup(
         raise ServiceError(lost_message([chosen]))
     if schedule_id is None or storage is None:  # A schedule's job can fail over to its other storages.
         require_destination(storage or database.storage)
+    if schedule_id is None and not seal_to and not allow_unencrypted:
+        seal_to = inherited_recipients(database, storage)
     columns: dict[str, Any] = {"schedule_id": schedule_id, "slot": slot, "max_attempts": max_attempts}
     planned = plan_backup(database, flags, storage=storage, seal_to=seal_to, **columns)
     planned.payload |= KeepOptions(label, pin, expire_days).to_payload()
@@ -87,12 +94,26 @@ def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
     require_backup_role(by)
     visible = visible_to(by, Database.objects.filter(id=database.id))
     list(visible.select_for_update(no_key=True).values_list("id"))
-    planned = plan_backup(database, {})
+    planned = plan_backup(database, {}, seal_to=inherited_recipients(database, None))
     same = {"queue": planned.queue, "user_id": planned.user_id, "payload": planned.payload}
     just_started = Q(status=QueueStatus.ACTIVE, created_at__gt=Now() - DOUBLE_CLICK_WINDOW)
     jobs = visible_to(by, QueuedJob.objects.filter(**same, schedule_id=None))
     existing = jobs.filter(Q(status=QueueStatus.PENDING) | just_started).order_by("created_at").first()
     return (existing.id, False) if existing else (enqueue_backup(database, {}, by=by), True)
+
+
+def inherited_recipients(database: Database, storage: Storage | None) -> list[str]:
+    """Return the public keys of the database's own storage and of its enabled schedules.
+
+    A backup without a schedule needs none of them if its `storage` (None for the database's) is encrypted.
+    """
+    own = database.storage or find_default_storage()
+    if (destination := storage or own) and destination.seal_to:
+        return []
+    texts = [own.seal_to] if own else []
+    for row in database.schedules.filter(enabled=True).values_list("seal_to", "storages__seal_to"):
+        texts += filter(None, row)
+    return sorted(set("\n".join(texts).split()))
 
 
 def primary_storage(storages: Sequence[Storage]) -> Storage | None:

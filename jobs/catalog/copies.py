@@ -18,7 +18,7 @@ from uuid import UUID
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
-from jobs.catalog.storages import store_for, stored_keys_for, unreachable_storage_ids
+from jobs.catalog.storages import find_default_storage, store_for, stored_keys_for, unreachable_storage_ids
 from jobs.catalog.usable_copies import is_unseen
 from jobs.metadata.connections import shared_connection
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
@@ -97,6 +97,9 @@ def private_keys_for(backup: BackupJob) -> list[str]:
     storages = Q(id__in=backup.copies.values("storage_id"))
     if backup.schedule_id:  # A schedule keeps the recipients of a lost storage, which gets no copy.
         storages |= Q(lost_at__isnull=False, schedulestorage__schedule_id=backup.schedule_id)
+    elif database := backup.database:  # See `jobs.backup.enqueue.inherited_recipients`.
+        own = database.storage or find_default_storage()
+        storages |= Q(id=own.pk if own else None) | Q(schedulestorage__schedule__database=database)
     storage_ids = [] if backup.hearsay else Storage.objects.filter(storages).values_list("id", flat=True)
     return stored_keys_for(backup.user, storage_ids)
 

@@ -259,7 +259,7 @@ def _new_name() -> str:
 def _environment_storage() -> Storage | None:
     configured = settings.ENVIRONMENT_STORAGE
     if configured is None:
-        _retire(Storage.objects.filter(origin=Origin.ENVIRONMENT).first())
+        _retire_bucket()
         return None
     values = {name: configured[name] for name in ("endpoint", "region", "bucket", "prefix", "access_key_id")}
     values |= {"force_path_style": configured["force_path_style"], "kind": StorageKind.S3}
@@ -272,6 +272,19 @@ def _environment_storage() -> Storage | None:
 
 
 @transaction.atomic
+def _retire_bucket() -> None:
+    """Retire the storage of an earlier STORAGE_BUCKET, if any. The local directory inherits its keys."""
+    row = Storage.objects.filter(origin=Origin.ENVIRONMENT).first()
+    _retire(row)
+    if row is None or not row.seal_to:
+        return
+    _built_in_storage()
+    unencrypted = Storage.objects.filter(origin=Origin.BUILT_IN, seal_to="")
+    unencrypted.filter(sealed_keys="").update(sealed_keys=row.sealed_keys)  # Older backups need older keys.
+    unencrypted.update(seal_to=row.seal_to)
+
+
+@transaction.atomic
 def _sync_environment_storage(values: dict[str, Any], secret: str) -> Storage:
     """Create or update the storage row that mirrors the settings, and return it.
 
@@ -280,7 +293,9 @@ def _sync_environment_storage(values: dict[str, Any], secret: str) -> Storage:
     """
     row = Storage.objects.select_for_update().filter(origin=Origin.ENVIRONMENT).first()
     encryption: dict[str, str] = {}
-    if row is not None and (row.endpoint, row.bucket) != (values["endpoint"], values["bucket"]):
+    if row is None:  # The bucket replaces the local directory as the default storage.
+        encryption = _inherited_encryption(encrypted_local_directory())
+    elif (row.endpoint, row.bucket) != (values["endpoint"], values["bucket"]):
         _retire(row)
         encryption, row = _inherited_encryption(row), None
     if row is None:

@@ -32,8 +32,8 @@ from pgbr.util.text import join_first
 
 MAX_NAMES_SHOWN = 5
 STORAGE_KEYS_ONLY = (
-    "This form encrypts the backup only if its storage is encrypted. To use the earlier job's encryption "
-    "recipients, click Re-run on its page."
+    "This form encrypts the backup only if its storage or the database's other backups are encrypted. To use "
+    "the earlier job's encryption recipients, click Re-run on its page."
 )
 
 

@@ -40,7 +40,7 @@ def test_failed_backup_offers_its_form_with_the_storage_and_warns_about_encrypti
     row = BackupJob.objects.create(id=job, user=ada.user, database=ada.database, status="failed")
     form = form_of(ada.client, row)
     assert f'value="{ada.storage.pk}" selected' in form
-    assert "only if its storage is encrypted" in form
+    assert "only if its storage or" in form
 
 
 def test_failed_restore_recovery_migration_and_repair_offer_their_filled_forms(

@@ -165,3 +165,16 @@ def test_object_stores_display_name_contains_the_storage_name(user: User, tmp_pa
     )  # fmt: skip
     assert "'my nas'" in store_for(folder).name
     assert "'my bucket'" in store_for(bucket).name
+
+
+@pytest.mark.django_db
+def test_the_default_storage_stays_encrypted_when_a_bucket_is_set_and_removed(settings: Settings) -> None:
+    Storage.objects.filter(pk=default_storage().pk).update(seal_to="first")
+
+    settings.ENVIRONMENT_STORAGE = environment("one")
+    assert (default_storage().bucket, default_storage().seal_to) == ("one", "first")
+
+    Storage.objects.update(seal_to="")
+    Storage.objects.filter(pk=default_storage().pk).update(seal_to="second")
+    settings.ENVIRONMENT_STORAGE = None
+    assert (default_storage().is_local, default_storage().seal_to) == (True, "second")
