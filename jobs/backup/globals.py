@@ -26,7 +26,7 @@ from pgbr.postgres.client.connection.session import read_rows
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed
 from pgbr.postgres.client.programs.process import ToolProcess, spawn
 from pgbr.postgres.dump.flags import globals_argv
-from pgbr.postgres.restore.saved_roles import logins_with_rights
+from pgbr.postgres.restore.saved_roles import logins_with_rights, omit_unrelated_secrets
 from pgbr.storage.base import limit_chunks
 
 MAX_SHARED_LOGINS = 16
@@ -178,9 +178,18 @@ def passwords_entry(source: SourceDatabase, sql: bytes) -> dict[str, Any]:
     """Return the manifest's keys that say whether the globals `sql` have passwords, and who lacks one."""
     if not sql or has_passwords(source, sql):
         return {"role_passwords": True if sql else None}
-    facts = source.facts
-    logins = logins_with_rights(sql, {facts.owner, *(facts.roles or ()), *facts.role_settings})
+    logins = logins_with_rights(sql, _named_roles(source))
     return {"role_passwords": False, LOGINS_KEY: logins[:MAX_LOGINS_LISTED]}
+
+
+def without_other_secrets(source: SourceDatabase, sql: bytes) -> bytes:
+    """Return the globals `sql` for an unencrypted backup, which must not expose other applications' roles."""
+    return omit_unrelated_secrets(sql, _named_roles(source))
+
+
+def _named_roles(source: SourceDatabase) -> set[str]:
+    facts = source.facts
+    return {facts.owner, *(facts.roles or ()), *facts.role_settings}
 
 
 def _read_output(child: ToolProcess) -> bytes:

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
+import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from jobs.catalog.expiry import KeepOptions
-from jobs.catalog.manifest import FORMAT_VERSION
+from jobs.catalog.manifest import (
+    ENCRYPTED_SETTINGS_VERSION,
+    FORMAT_VERSION,
+    SETTINGS,
+    SETTINGS_KEY,
+    readable_part,
+)
 from jobs.databases.source import SourceDatabase
 from jobs.queue.job import Job
 from pgbr import __version__
+from pgbr.crypto import age
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.progress import LARGE_OBJECTS
 from pgbr.postgres.fingerprint import Fingerprint
@@ -44,7 +53,7 @@ def build_manifest(
 
     `sealed` lists the public keys that the dump and globals are encrypted to. `globals_sql`, `size` (in
     bytes) and `sha256` refer to the data as stored. `head_sha256` is recorded only for encrypted backups (see
-    `pgbr.crypto.age`).
+    `pgbr.crypto.age`). Write only its `readable_part` to a storage.
     """
     artifact = {"key": key, "size": size, "sha256": sha256}
     if sealed:
@@ -60,7 +69,7 @@ def build_manifest(
     label = KeepOptions.from_payload(job.payload).label
     if label:
         manifest["label"] = label
-    return manifest | {
+    manifest |= {
         "database": _database_section(source, flags),
         "server_version": source.facts.version,
         "client_version": source.toolset.label,
@@ -74,12 +83,18 @@ def build_manifest(
         "started_at": started_at.isoformat(),
         "ended_at": ended_at.isoformat(),
     }
+    settings = {key: manifest["database"][key] for key in SETTINGS}
+    if sealed and flags.format == "plain" and any(settings.values()):
+        encrypted = base64.b64encode(age.encrypt_bytes(json.dumps(settings).encode(), sealed)).decode()
+        # Workers of 1.5.0 restore the settings from the job's row, so only `readable_part` removes them.
+        return manifest | {"format_version": ENCRYPTED_SETTINGS_VERSION, SETTINGS_KEY: encrypted}
+    return readable_part(manifest)
 
 
 def _database_section(source: SourceDatabase, flags: DumpFlags) -> dict[str, Any]:
     return {
         **source.facts.database_section(),
-        # A role's settings can hold secrets, and the manifest is never encrypted. Archives contain them.
+        # A role's settings can hold secrets, and archives contain them anyway.
         "role_settings": source.facts.role_settings if flags.format == "plain" else {},
         "tables": len(source.weights.keys() - {LARGE_OBJECTS}) if source.counted else None,
         "table_bytes": _largest_tables(source.weights),

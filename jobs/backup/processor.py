@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
@@ -19,12 +19,12 @@ from jobs.backup.cleanup import discard_copy, new_copy
 from jobs.backup.dump import Dump
 from jobs.backup.failover import StorageChoice
 from jobs.backup.fingerprinter import Fingerprinter, fingerprint_level
-from jobs.backup.globals import current_globals, passwords_entry
+from jobs.backup.globals import current_globals, passwords_entry, without_other_secrets
 from jobs.backup.manifest import build_manifest
 from jobs.backup.parallelism import with_chosen_jobs
 from jobs.backup.sink import Sink
 from jobs.catalog import copies, expiry
-from jobs.catalog.manifest import encode_manifest, size_warnings
+from jobs.catalog.manifest import encode_manifest, readable_part, size_warnings
 from jobs.catalog.storages import default_storage, destination_error, requires_encryption, usable_storages
 from jobs.databases.conninfo import conninfo_for, save_server_facts
 from jobs.databases.rewrite_guard import RestartDump
@@ -260,6 +260,8 @@ def _write_backup(
     passwords = passwords_entry(source, globals_sql)
     if globals_sql and request.seal_to:  # The globals contain password hashes.
         globals_sql = age.encrypt_bytes(globals_sql, request.seal_to)
+    else:
+        globals_sql = without_other_secrets(source, globals_sql)
     warnings = [*source.warnings, *([warning] if warning else [])]
     dump = Dump(
         source, request.flags, directory, environment, control, request.database.max_duration, request.seal_to
@@ -288,7 +290,7 @@ def _write_backup(
         )
         if globals_sql:
             request.store.put_bytes(globals_key(key), globals_sql, stop=control.stopped)
-        encoded = encode_manifest(content)
+        encoded = encode_manifest(readable_part(content))
         request.store.put_bytes(manifest_key(key), encoded, stop=control.stopped)
         warnings += size_warnings(encoded)
     except (PgToolsError, StoreError, JobFailed) as error:
@@ -309,7 +311,7 @@ def _write_backup(
     def record_success() -> None:
         copies.mark_good(copy.id, size=sink.meter.bytes, sha256=sink.sha256, has_globals=bool(globals_sql))
         request.choice.plan_copies_back(key)
-        save_server_facts(request.database, asdict(source.facts))
+        save_server_facts(request.database, source.facts.without_settings())
         expiry.start_expiry(job.id, job.payload)
         if alarm:
             pin_previous_backup(job.id, request.database, requested_flags)

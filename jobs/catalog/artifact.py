@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
+import json
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from jobs.access.secrets import decrypt
 from jobs.catalog import copies
-from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES
+from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, SETTINGS, SETTINGS_KEY
 from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
 from jobs.catalog.overwrites import earlier_version_advice
 from jobs.catalog.storages import store_for
@@ -191,11 +193,23 @@ class BackupFile:
             )
         return content
 
-    @property
+    @cached_property
     def database(self) -> dict[str, Any]:
-        """The source database's properties from the manifest, or {} if there are none."""
+        """The source database's properties from the manifest, or {} if there are none.
+
+        If its settings are encrypted, this may raise `NoMatchingKey` or `BackupFileCorrupt`.
+        """
         found = self.manifest.get("database")
-        return found if isinstance(found, dict) else {}
+        database = found if isinstance(found, dict) else {}
+        if SETTINGS_KEY not in self.manifest:
+            return database
+        try:
+            settings = json.loads(b"".join(self._decrypt([base64.b64decode(self.manifest[SETTINGS_KEY])])))
+            return database | {name: settings[name] for name in SETTINGS}
+        except (ValueError, TypeError, KeyError, RecursionError):
+            raise BackupFileCorrupt(
+                f"{self.location}: the settings in its manifest are corrupt. Restore from another backup."
+            ) from None
 
 
 @dataclass

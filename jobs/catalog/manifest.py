@@ -12,6 +12,10 @@ from pgbr.storage.base import ObjectMissing, Store, limit_chunks
 from pgbr.storage.object_names import manifest_key
 
 FORMAT_VERSION = 1
+# A manifest with `SETTINGS_KEY`. Earlier releases refuse to import it, as they would restore no settings.
+ENCRYPTED_SETTINGS_VERSION = 2
+SETTINGS_KEY = "encrypted_settings"  # the `SETTINGS` of the "database" section as JSON, with age and base64
+SETTINGS = ("settings", "role_settings")
 LOGINS_KEY = "logins_without_passwords"  # those with rights in the database, if "role_passwords" is false
 
 MAX_MANIFEST_BYTES = 4 * 2**20
@@ -21,6 +25,20 @@ MAX_STORED_GLOBALS_BYTES = MAX_GLOBALS_BYTES + 2**20  # allows for encryption ov
 
 def encode_manifest(content: dict[str, Any]) -> bytes:
     return json.dumps(content, indent=2, ensure_ascii=False, sort_keys=True).encode() + b"\n"
+
+
+def readable_part(manifest: dict[str, Any]) -> dict[str, Any]:
+    """Return a manifest as it may be written to a storage.
+
+    That of an encrypted backup omits the settings of the database and its roles, which may be secrets. An
+    archive contains them too. Plain SQL does not, so they stay if an earlier release did not encrypt them.
+    """
+    database, flags = manifest.get("database"), manifest.get("flags")
+    if not (manifest.get("sealed") and isinstance(database, dict) and isinstance(flags, dict)):
+        return manifest
+    if flags.get("format") == "plain" and SETTINGS_KEY not in manifest:
+        return manifest
+    return manifest | {"database": database | {name: {} for name in SETTINGS if name in database}}
 
 
 def size_warnings(encoded: bytes) -> list[str]:

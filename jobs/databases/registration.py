@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
 from typing import Any
 
 from django.contrib.auth.models import User
@@ -105,7 +104,7 @@ def check_connection(database: Database) -> dict[str, Any]:
         with inspection_limit.acquire(database.user), interactive_session(conninfo) as connection:
             found = server.inspect_server(connection)
             reject_own_database(conninfo, connection, found, run_directly)
-            facts = asdict(found)
+            facts = found.without_settings()
             facts["missing_privileges"] = missing_privileges(connection, DumpFlags())
             facts["createdb_advice"] = None if found.in_recovery else _createdb_advice(connection)
             facts["version_note"] = support_note(found.major) or None

@@ -30,8 +30,7 @@ QUOTED_LISTS = LIBRARY_LISTS | IDENTIFIER_LISTS | {OUTPUT_PLUGINS}
 LIST_ITEM = re.compile(r'"((?:[^"]|"")*+)"|([^,\s]+)')
 UNDECODED_BYTE = re.compile("[\0\ud800-\udfff]")
 MAX_ENTRY_CHARS = 1 << 20
-# Applications keep credentials in custom settings, such as PostgREST's pgrst.jwt_secret.
-SECRET_NAME = re.compile(r"\..*(?:secret|pass|key|token|credential|salt|dsn|ur[il])")
+HIDDEN_VALUE = "<its value>"  # This is no valid SQL, so that a pasted statement cannot set a wrong value.
 
 
 def _as_bytes(expression: str) -> str:
@@ -69,6 +68,11 @@ class Setting(NamedTuple):
         return self.role, self.name.lower()
 
     @property
+    def may_be_secret(self) -> bool:
+        """Whether it is a custom setting, where applications keep credentials such as pgrst.jwt_secret."""
+        return "." in self.name
+
+    @property
     def label(self) -> str:
         return printable(f'{self.name} for "{self.role}"' if self.role else self.name)
 
@@ -88,9 +92,9 @@ class Change(NamedTuple):
     @property
     def shown(self) -> str:
         """The statement without a value that may be a secret, because warnings are stored and sent out."""
-        if (one := self.setting) is None or not SECRET_NAME.search(one.key[1]):
+        if (one := self.setting) is None or not one.may_be_secret:
             return self.sql
-        return self.sql.removesuffix(f"{', '.join(map(_literal, one.values))};") + "'...';"
+        return self.sql.removesuffix(f"{', '.join(map(_literal, one.values))};") + f"{HIDDEN_VALUE};"
 
 
 @dataclass(frozen=True)

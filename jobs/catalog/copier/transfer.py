@@ -14,7 +14,7 @@ from django.db.models.functions import Coalesce, Now
 from jobs.catalog import copies
 from jobs.catalog.copier.lease import CopyLease, is_recorded
 from jobs.catalog.copier.same_location import KeyOccupied, Location, same_location_error
-from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, encode_manifest
+from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, encode_manifest, readable_part
 from jobs.catalog.storages import requires_encryption, store_for
 from jobs.metadata.connections import release_connection
 from jobs.models import BackupJob, Storage
@@ -341,7 +341,13 @@ class Transfer:
         return (self.manifest or {}).get("globals_sha256")
 
     def _manifest_bytes(self) -> bytes | None:
-        return None if self.manifest is None else encode_manifest(self.manifest)
+        if self.manifest is None:
+            return None
+        whole, readable = encode_manifest(self.manifest), encode_manifest(readable_part(self.manifest))
+        # An earlier release stored the whole manifest, and files are never overwritten.
+        if whole != readable and self._has_content(manifest_key(self.key), whole):
+            return whole
+        return readable
 
     def _put(self, key: str, content: bytes) -> None:
         self.lease.renew()

@@ -10,7 +10,7 @@ from typing import Any
 from uuid import UUID
 
 from jobs.catalog.expiry import clean_label
-from jobs.catalog.manifest import FORMAT_VERSION
+from jobs.catalog.manifest import ENCRYPTED_SETTINGS_VERSION, FORMAT_VERSION
 from jobs.errors import InvalidValue
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump.flags import DumpFlags
@@ -50,10 +50,10 @@ def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_glob
     Raise `InvalidManifest` if it is invalid or describes another file.
     """
     version = manifest.get("format_version")
-    if version != FORMAT_VERSION:
+    if version not in (FORMAT_VERSION, ENCRYPTED_SETTINGS_VERSION):
         raise InvalidManifest(
             f"its manifest has format version {version!r}, but this version of pgbr reads only "
-            f"{FORMAT_VERSION}; upgrade pgbr"
+            f"{FORMAT_VERSION} and {ENCRYPTED_SETTINGS_VERSION}; upgrade pgbr"
         )
     artifact = manifest.get("artifact")
     if not isinstance(artifact, Mapping):

@@ -360,9 +360,16 @@ def _describe_omissions(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]
         yield Finding(
             "warn",
             f"These logins return without a password: {', '.join(plan.passwordless)}",
-            "The saved role definitions contain no passwords, which only a role that can read pg_authid "
-            f"saves.{existing}",
+            "The saved role definitions lack them. Only a role that can read pg_authid saves passwords, and "
+            f"an unencrypted backup has only those of the database's own roles.{existing}",
             f"Set each password after the restore: {_list_statements(statements)}",
+        )
+    if names := [role.name for role in plan.roles if "SETTINGS" in role.omitted]:
+        yield Finding(
+            "warn",
+            f"These roles return without their settings: {', '.join(names)}",
+            "An unencrypted backup has only the settings of the database's own roles.",
+            "Set them after the restore with ALTER ROLE.",
         )
 
 

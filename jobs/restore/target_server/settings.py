@@ -13,6 +13,7 @@ from jobs.restore.target_server.settings_plan import SettingsPlan, merge, with_s
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.mask import mask_secrets
 from pgbr.postgres.database_settings import (
     LIBRARY_LISTS,
     Change,
@@ -125,7 +126,10 @@ def _try_change(session: Session, change: Change) -> str:
     except psycopg.Error as error:
         if session.closed or isinstance(error, psycopg.errors.QueryCanceled):
             raise
-        return first_line(error)
+        reason = first_line(error)
+        if change.setting and change.setting.may_be_secret:
+            reason = mask_secrets(reason, change.setting.values)
+        return reason
     finally:
         session.remove_notice_handler(record)
     return notices[0] if notices else ""

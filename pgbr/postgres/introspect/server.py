@@ -32,6 +32,16 @@ FACTS_QUERY = """
     FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database()
 """
 MAX_ROLES = 10_000
+# Whether the superuser that initdb creates, whose OID is 10, owns a table, function or schema of a dump.
+BOOTSTRAP_OWNS = """EXISTS (
+    SELECT FROM (
+        SELECT tableoid, oid FROM pg_catalog.pg_class
+            WHERE relowner = 10 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't'
+        UNION ALL SELECT tableoid, oid FROM pg_catalog.pg_proc WHERE proowner = 10
+        UNION ALL SELECT tableoid, oid FROM pg_catalog.pg_namespace WHERE nspowner = 10 AND nspname !~ '^pg_'
+    ) AS o (class, id)
+    WHERE o.id >= 16384 AND NOT EXISTS (
+        SELECT FROM pg_catalog.pg_depend e WHERE (e.classid, e.objid, e.deptype) = (o.class, o.id, 'e')))"""
 # pg_shdepend lists every owner, grantee and role of a policy, except the roles that initdb creates.
 ACCESS_QUERY = f"""
     SELECT pg_catalog.json_build_object(
@@ -48,6 +58,7 @@ ACCESS_QUERY = f"""
                 SELECT p.refobjid FROM pg_catalog.pg_shdepend p
                 WHERE p.refclassid = 'pg_catalog.pg_authid'::pg_catalog.regclass
                 AND (p.dbid = d.oid OR p.dbid = 0 AND p.classid = d.tableoid AND p.objid = d.oid))
+                OR r.oid = 10 AND {BOOTSTRAP_OWNS}
             ORDER BY 1 LIMIT {MAX_ROLES + 1}))
     FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database()
 """  # noqa: S608
@@ -102,6 +113,10 @@ class ServerFacts:
     @property
     def major(self) -> int:
         return self.version_num // 10000
+
+    def without_settings(self) -> dict[str, Any]:
+        """Return the facts as JSON for saving and showing. The settings are empty, as they may be secrets."""
+        return asdict(self) | {"database_settings": {}, "role_settings": {}}
 
     def database_section(self) -> dict[str, Any]:
         """Return what a restore needs to know about the database, as a manifest's "database" section."""

@@ -72,9 +72,10 @@ def plan_roles(
     plan.required = created & required
     if not facts.superuser:
         plan.self_grants = sorted(created & named)
-    if not saved.has_passwords:
-        unknown = (relevant & saved.roles.keys()) - target.with_password - superusers - {facts.user}
-        plan.passwordless = sorted(name for name in unknown if saved.roles[name].is_login)
+    unknown = (relevant & saved.roles.keys()) - target.with_password - superusers - {facts.user}
+    if saved.has_passwords:
+        unknown = {name for name in unknown if "PASSWORD" in saved.roles[name].omitted}
+    plan.passwordless = sorted(name for name in unknown if saved.roles[name].is_login)
     # Memberships in these roles are never added, so no other role comes to have their rights.
     dangerous = reachable(superusers | SERVER_ACCESS_ROLES, target.memberships)
     members = relevant & (created | facts.roles) - superusers

@@ -5,6 +5,7 @@ The pg_dumpall output is never executed. It is parsed, and new statements are bu
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
@@ -19,6 +20,12 @@ ATTRIBUTES = PRIVILEGED_ATTRIBUTES | {"LOGIN", "NOINHERIT"}  # all that differ f
 # Their members have rights in every database, although no dump names them.
 ALL_DATA_ROLES = frozenset({"pg_read_all_data", "pg_write_all_data"})
 HEAD_BYTES = 10_000
+# These match pg_dumpall's output. A statement includes the comments before it.
+STATEMENT = re.compile(rb"""(?:--[^\n]*+|'[^']*+'|"[^"]*+"|[^;])*+;""")
+ALTER_ROLE = re.compile(rb'(?:\s|--[^\n]*+)*+ALTER ROLE ((?:"[^"]*+")++|\S++) (?=(WITH|SET) )')
+PASSWORD = re.compile(rb"PASSWORD E?(?:'[^']*+')++")
+# What `omit_unrelated_secrets` leaves. It is a comment, so that psql can still run the file.
+OMISSION = re.compile(r"/\* (OMITTED (?:PASSWORD|SETTINGS)) \*/")
 
 
 @dataclass
@@ -29,6 +36,7 @@ class SavedRole:
     - `clauses`: the SQL for its connection limit, expiry and password hash.
     - `settings`: an ALTER ROLE statement by the name of the setting. Their values may be secrets.
     - `parameter_grants`: the GRANT ... ON PARAMETER statements in its favor.
+    - `omitted`: "PASSWORD" and "SETTINGS" if it has these, but they were not saved.
     """
 
     name: str
@@ -36,6 +44,7 @@ class SavedRole:
     clauses: dict[str, str] = field(default_factory=dict, repr=False)
     settings: dict[str, str] = field(default_factory=dict, repr=False)
     parameter_grants: list[str] = field(default_factory=list)
+    omitted: set[str] = field(default_factory=set)
 
     @property
     def is_login(self) -> bool:
@@ -85,7 +94,7 @@ class SavedRoles:
     @property
     def has_passwords(self) -> bool:
         """Whether any role has a password. None does if pg_dumpall could not read them."""
-        return any("PASSWORD" in role.clauses for role in self.roles.values())
+        return any("PASSWORD" in {*role.clauses, *role.omitted} for role in self.roles.values())
 
     def with_members(self, names: Iterable[str]) -> set[str]:
         """Return `names` and all roles that have their rights through membership."""
@@ -147,11 +156,41 @@ def logins_with_rights(globals_sql: bytes, named: Iterable[str]) -> list[str]:
     return sorted(name for name, role in saved.roles.items() if role.is_login and name in holders)
 
 
-def _split_globals(globals_sql: bytes) -> Iterator[list[Token]]:
+def omit_unrelated_secrets(globals_sql: bytes, named: Iterable[str]) -> bytes:
+    """Remove the password hashes and settings of the roles that no restore of a database would create.
+
+    `named` are the roles that the database's objects and grants name. All else stays, byte for byte.
+    """
+    saved, decode = parse_roles(globals_sql), _decoder(globals_sql)
+    related = saved.with_groups(saved.with_members({*named, *ALL_DATA_ROLES}), ignored_members=set())
+    unrelated = saved.roles.keys() - related
+
+    def clean(found: re.Match[bytes]) -> bytes:
+        statement = found[0]
+        start = ALTER_ROLE.match(statement)
+        if start is None:
+            return statement
+        name, *_ = tokenize(decode(start[1]))
+        if name.value not in unrelated:
+            return statement
+        if start[2] == b"SET":
+            return start[0] + b"WITH /* OMITTED SETTINGS */;"
+        return start[0] + PASSWORD.sub(b"/* OMITTED PASSWORD */", statement[start.end() :])
+
+    end = globals_sql.rfind(b";\n") + 1  # Only comments and psql commands follow.
+    return STATEMENT.sub(clean, globals_sql[:end]) + globals_sql[end:]
+
+
+def _decoder(globals_sql: bytes) -> TextDecoder:
     texts = TextDecoder()
     for match in CLIENT_ENCODING.finditer(globals_sql[:HEAD_BYTES].decode("ascii", "replace")):
         texts.set_encoding(match[0])
-    return split_statements(tokenize(texts(globals_sql).replace("\0", "")), keep_unterminated=False)
+    return texts
+
+
+def _split_globals(globals_sql: bytes) -> Iterator[list[Token]]:
+    text = _decoder(globals_sql)(globals_sql).replace("\0", "")
+    return split_statements(tokenize(OMISSION.sub(r"\1", text)), keep_unterminated=False)
 
 
 def _read_attributes(role: SavedRole, tokens: list[Token]) -> None:
@@ -159,6 +198,8 @@ def _read_attributes(role: SavedRole, tokens: list[Token]) -> None:
         word, following = token.keyword, tokens[at + 1 : at + 3]
         if word in ATTRIBUTES:
             role.attributes.add(word)
+        elif word == "OMITTED" and following:
+            role.omitted.add(following[0].keyword)
         elif word == "LIMIT":
             limit = (part.value for part in following if part.kind == "number" or part == ("sign", "-"))
             role.clauses[word] = f"CONNECTION LIMIT {''.join(limit)}"

@@ -153,6 +153,7 @@ def test_every_change_to_the_globals_is_in_the_next_backup(backups: Backups, qui
     before = globals_of(backups, backups.of(database, {}))
     for change, expected in (
         ("CREATE ROLE newcomer", "CREATE ROLE newcomer"),
+        ("GRANT pg_read_all_data TO newcomer", "pg_read_all_data TO newcomer"),  # Its secrets are now saved.
         (f"ALTER ROLE newcomer PASSWORD 'md5{'a' * 32}'", "a" * 32),
         ("GRANT pg_monitor TO newcomer", "GRANT pg_monitor TO newcomer"),
         ("ALTER ROLE newcomer SET work_mem = '7MB'", "work_mem TO '7MB'"),

@@ -88,8 +88,10 @@ def checked(at: Database, backup: BackupJob, mode: str, name: str) -> str:
 
 
 def follow(server: servers.TestServer, name: str, warnings: list[str]) -> None:
+    """Run the advised statements. They hide the value of a custom setting, which the user has to fill in."""
     for warning in warnings:
-        run(server, name, warning.partition(" run: ")[2])
+        statements = warning.partition(" run: ")[2]
+        run(server, name, statements.replace('"tenant" TO <its value>', f'"tenant" TO $${AS_IN_SOURCE[1]}$$'))
 
 
 def pg_dump(server: servers.TestServer, *options: str, name: str = "shop") -> bytes:
@@ -306,7 +308,7 @@ def test_warnings_omit_the_value_of_a_secret_setting(restores: Restores, server:
     after = " ".join(restore(restores, server, backup, "empty", target).warnings or [])
     for text in (before, after):
         assert "jwt_secret" in text
-        assert "TO '...';" in text
+        assert "TO <its value>;" in text
         assert "of the source'" not in text
 
 

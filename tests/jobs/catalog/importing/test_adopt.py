@@ -178,7 +178,7 @@ def test_imported_backups_are_attached_to_an_existing_database_of_the_same_name(
 @pytest.mark.parametrize(
     ("told", "words"),
     [
-        ({"format_version": 2}, "format version 2"),
+        ({"format_version": 3}, "format version 3"),
         ({"artifact": None}, "does not describe a backup file"),
         ({"artifact": {"key": "a/b", "size": 1, "sha256": "0" * 64}}, "a different file"),
         ({"job_id": "x"}, "no valid job ID"),
