@@ -33,6 +33,14 @@ class Keeping(models.Model):
         abstract = True
 
 
+def unreviewed_columns() -> dict[str, object]:
+    """Return a schedule's `refresh_columns` before its first refresh.
+
+    A worker of 1.5.0 does not check triggers. It fails at this key, before it has changed the target.
+    """
+    return {"needs_a_worker_of_pgbr_2": True}
+
+
 class Schedule(Owned, Keeping, Configurable):
     """A recurring backup of one database, with its retention, drill and ping settings."""
 
@@ -92,7 +100,8 @@ class Schedule(Owned, Keeping, Configurable):
     )
     refresh_sql = models.TextField(default="", db_default="", blank=True)
     refresh_strict = models.BooleanField(default=False, db_default=False)  # New columns fail the refresh.
-    refresh_columns = models.JSONField(null=True, editable=False)  # See `schedules.refresh.new_columns`.
+    # See `schedules.refresh.new_columns`.
+    refresh_columns = models.JSONField(null=True, editable=False, default=unreviewed_columns)
     # The target's "host:port/name" as it was confirmed. It outlives a deleted target, which is then reported.
     refresh_address = models.TextField(default="", db_default="", editable=False)
     refresh_after = models.DateTimeField(null=True, editable=False)  # Backups that end later are due.

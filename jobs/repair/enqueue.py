@@ -46,6 +46,7 @@ from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.preflight.target_state import check_server
 from jobs.restore.tables import queries
 from jobs.restore.target_server.protection import protection_reason
+from jobs.restore.target_server.scrubbed_target import DataSource, check_scrubbed_target, refuse_unscrubbed
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
 from pgbr.invocation import command
@@ -77,7 +78,10 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
     row, database, source = _validate(order, by), order.database, order.source
     row.user = by if source.server and not database.user.is_superuser else database.user
     payload = {name: getattr(row, name) for name in PAYLOAD_COLUMNS} | {"database_id": str(database.id)}
-    need = target_need(database.user_id, conninfo_for(database), order.target_name)
+    conninfo = conninfo_for(database)
+    for one in _data_sources(source):
+        refuse_unscrubbed(conninfo, order.target_name, one, database.user_id)
+    need = target_need(database.user_id, conninfo, order.target_name)
     needs = need_columns([] if order.replays_unlocked else [need])
     with transaction.atomic():
         if row.backup:
@@ -152,6 +156,9 @@ def check_target(
         return facts, [Finding("stop", title, remedy="A repair needs the live database. Check its URL.")]
     protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, read) is not None
     findings = list(check_server(facts, "existing", protected=protected, own=is_own_database(inside, read)))
+    identifier = facts.system_identifier
+    for one in _data_sources(source):
+        findings += check_scrubbed_target(conninfo, name, identifier, inside, folder, read, one)
     if isinstance(source, Transactions) and not blocking_findings(findings):
         try:
             for transaction_id in source.first_and_last:
@@ -164,6 +171,14 @@ def check_target(
                 )
             findings.append(Finding("stop", str(error), remedy=remedy))
     return facts, findings
+
+
+def _data_sources(source: Source) -> set[DataSource]:
+    """Return the databases whose states a repair reads. Transactions are always the target's own."""
+    found = {DataSource.of_backup(backup) for backup in source.backups}
+    if source.server and source.states:
+        found.add(DataSource(source.server.system_identifier, source.database_name))
+    return found
 
 
 def _validate(order: RepairOrder, by: User) -> RestoreJob:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.restore.extensions.usage import Source
@@ -30,6 +31,7 @@ from jobs.restore.preflight.run import (
 )
 from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
+from jobs.restore.refresh_flags import RefreshFlags
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
@@ -39,6 +41,7 @@ from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.properties import source_properties
 from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.role_creation import create_roles
+from jobs.restore.target_server.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.target_server.settings_plan import SettingsPlan, plan_settings
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -81,6 +84,7 @@ class RestoreSpec:
     - `table_dump` means that the source was dumped with --table, and `omits_privileges` with --no-privileges.
     - `properties` replaces the source's encoding and locale in a new database.
     - `may_dump_as_c` means that a migration's pg_dump can be given lc_monetary C.
+    - `database_id` is the database in pgbr that a backup was taken of.
     """
 
     contents: Contents
@@ -100,6 +104,12 @@ class RestoreSpec:
     properties: DatabaseProperties | None = None
     script: ScriptReader | None = None
     may_dump_as_c: bool = False
+    database_id: UUID | None = None
+
+    @property
+    def source(self) -> DataSource:
+        identifier, name = self.database.get("system_identifier"), self.database.get("dbname")
+        return DataSource(str(identifier or ""), str(name or ""), self.database_id)
 
     @property
     def is_uploaded_script(self) -> bool:
@@ -191,7 +201,13 @@ def run_preflight(
         found = [*found, *roles.findings]
     else:
         found = [*roles.findings, *found]
-    result.findings = sort_by_severity([*spec.source_findings, *planned.findings, *access, *found])
+    unscrubbed = []
+    if not isinstance(spec.flags, RefreshFlags):
+        identifier = facts.system_identifier
+        unscrubbed = check_scrubbed_target(conninfo, name, identifier, inside, scratch, read, spec.source)
+    result.findings = sort_by_severity(
+        [*unscrubbed, *spec.source_findings, *planned.findings, *access, *found]
+    )
     return result
 
 

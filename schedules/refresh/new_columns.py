@@ -35,10 +35,9 @@ class ColumnRecord:
     new: Columns = field(default_factory=dict)
 
     def updated(self, sql: str, loaded: Columns) -> ColumnRecord:
-        """Return the record after a refresh. Changed SQL accepts what was reported, and what it now names."""
+        """Return the record after a refresh. Changed SQL accepts the new tables and columns that it names."""
         known = self.known
         if sql != self.sql:
-            known = union(known, self.new)
             known = union(known, self._named_by_change(sql, difference(loaded, known)))
         return ColumnRecord(sql, known, difference(loaded, known))
 
@@ -53,7 +52,7 @@ class ColumnRecord:
                 names.append(f"table {table}")
         return (
             f"New in the source since the refresh SQL was saved: {join_names(names, MAX_NAMED)}. Their "
-            "values may not be scrubbed. Change the SQL to scrub them, or add a comment to it to accept them."
+            "values may not be scrubbed. Scrub each of them in the SQL, or name it in a comment there."
         )
 
     def _named_by_change(self, sql: str, new: Columns) -> Columns:

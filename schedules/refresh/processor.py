@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
+from django.db.models import Exists, OuterRef
 from django.db.models.functions import Now
 from django.db.utils import Error
 
@@ -27,6 +29,7 @@ from jobs.restore.request import RestoreRequest, load_backup
 from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.same_database import is_same_database
+from jobs.restore.target_server.scrubbed_target import DataSource, refuse_unscrubbed
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
 from jobs.undo import operations
@@ -36,9 +39,10 @@ from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.postgres.dump.standby import Standby
 from pgbr.postgres.dumpfiles.script.items import Statement
 from pgbr.postgres.introspect.server import system_identifier
+from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.superuser import BLOCKED_ADVICE
 from pgbr.util.references import options_named
-from schedules.models import Schedule
+from schedules.models import Schedule, unreviewed_columns
 from schedules.refresh import rules
 from schedules.refresh.enqueue import schedule_of
 from schedules.refresh.new_columns import ColumnRecord, Columns, difference, read_columns, union
@@ -85,7 +89,7 @@ class RefreshProcessor:
                 raise JobFailed(CHANGED)
 
         def adapt(prepared: PreparedRestore) -> PreparedRestore:
-            prepared = as_refresh(prepared, refresh.script, last_check)
+            prepared = as_refresh(prepared, refresh.schedule.refresh_sql, last_check)
             scrub = partial(scrub_and_record, prepared, job, refresh.schedule)
             return replace(prepared, destination_spec=replace(prepared.destination_spec, scrub=scrub))
 
@@ -111,6 +115,8 @@ def _load(job: Job) -> Refresh:
     try:
         conninfo = rules.require_refreshable(schedule)
         source, script = conninfo_for(schedule.database), parse_script(schedule.refresh_sql)
+        if not script:  # Another schedule may scrub the same target.
+            refuse_unscrubbed(conninfo, conninfo.dbname, DataSource(), schedule.user_id)
     except (ServiceError, PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
     if (schedule.refresh_target_id, conninfo.dbname) != (row.database_id, row.target_name):
@@ -143,11 +149,18 @@ def _may_be_source(lock: TargetLock, source: Conninfo, stored: BackupFile) -> bo
 
 
 def _drop_older_copies(row: RestoreJob, control: JobControl) -> Iterator[str]:
-    """Drop the previous databases of the schedule's earlier refreshes of this target, and yield warnings."""
-    older = RestoreJob.objects.filter(
-        mode=REFRESH, flags=row.flags, database=row.database_id, target_name=row.target_name,
-        created_at__lt=row.created_at, kept_name__isnull=False,
-    )  # fmt: skip
+    """Drop the previous databases of the schedule's earlier refreshes of this target, and yield warnings.
+
+    One that no refresh has made, such as the original staging database, cannot be made again. It is kept for
+    as long as that of a restore.
+    """
+    refreshes = RestoreJob.objects.filter(mode=REFRESH, database=row.database_id, target_name=row.target_name)
+    older = refreshes.filter(flags=row.flags, created_at__lt=row.created_at, kept_name__isnull=False)
+    is_replaceable = Exists(refreshes.filter(scrubbed_oid=OuterRef("kept_oid")))
+    originals = older.filter(~is_replaceable, kept_until=None)
+    period = timedelta(days=RestoreFlags().keep_days)
+    control.retry_on_outage(lambda: originals.update(kept_until=Now() + period))
+    older = older.filter(is_replaceable)
     control.retry_on_outage(lambda: older.update(kept_until=Now()))  # Upkeep then retries what fails here.
     for one in control.retry_on_outage(lambda: list(older)):
         try:
@@ -168,8 +181,8 @@ def scrub_and_record(prepared: PreparedRestore, job: Job, schedule: Schedule, na
     if not schedule.refresh_sql:
         return
     record = _last_record(loader, schedule, name, loaded).updated(schedule.refresh_sql, loaded)
-    stored = Schedule.objects.filter(id=schedule.id)
-    loader.control.retry_on_outage(lambda: stored.update(refresh_columns=asdict(record)))
+    stored, columns = Schedule.objects.filter(id=schedule.id), unreviewed_columns() | asdict(record)
+    loader.control.retry_on_outage(lambda: stored.update(refresh_columns=columns))
     if record.new and schedule.refresh_strict:
         raise JobFailed(record.message)
     if record.new:
@@ -178,8 +191,9 @@ def scrub_and_record(prepared: PreparedRestore, job: Job, schedule: Schedule, na
 
 def _last_record(loader: ArchiveLoader, schedule: Schedule, name: str, loaded: Columns) -> ColumnRecord:
     """Return the schedule's record. The first has the columns of an earlier refresh, or of this backup."""
-    if schedule.refresh_columns is not None:
-        return ColumnRecord(**schedule.refresh_columns)
+    stored = schedule.refresh_columns or {}
+    if "known" in stored:
+        return ColumnRecord(stored["sql"], stored["known"], stored["new"])
     earlier = RestoreJob.objects.filter(mode=REFRESH, flags__schedule_id=str(schedule.id), status="completed")
     if not loader.control.retry_on_outage(earlier.exists):
         return ColumnRecord(schedule.refresh_sql, loaded)

@@ -50,7 +50,7 @@ class Instance:
 
     def upgrade(self):
         self.checkout = CHECKOUT
-        assert "Applying jobs." in self.run("migrate")
+        assert "Applying " in self.run("migrate")
 
     @contextmanager
     def working(self):

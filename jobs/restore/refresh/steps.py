@@ -14,7 +14,9 @@ from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import PreparedRestore
 from jobs.restore.refresh import derived, policies, publications, settings
 from jobs.restore.refresh.access import Notes, TargetAccess
-from jobs.restore.refresh.script import TARGET_SETTING, TEMPORARY_NAME_ADVICE, script_warnings
+from jobs.restore.refresh.script import TARGET_SETTING, TEMPORARY_NAME_ADVICE, parse_script, script_warnings
+from jobs.restore.refresh.triggers import TriggerGuard
+from jobs.restore.refresh_flags import RefreshFlags
 from jobs.restore.target_server.create import owner_of
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
@@ -22,12 +24,10 @@ from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import Settings
-from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc
+from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.script.errors import error_line, statement_head
 from pgbr.postgres.dumpfiles.script.items import Statement
-from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import PRESETS
-from pgbr.postgres.restore.scope import OMITTED_KINDS
 from pgbr.util.text import format_names
 
 EXTENSIONS = "SELECT extname::text, pg_get_userbyid(extowner)::text FROM pg_extension WHERE oid >= 16384"
@@ -44,32 +44,20 @@ BEGIN_SCRIPT = "SELECT set_config('row_security', 'off', false), set_config('sea
 SET_SETTING = "SELECT set_config(%s, %s, false)"
 
 
-class RefreshFlags(RestoreFlags):
-    """Options that also leave out the source's credentials and statistics, and what the target decides."""
-
-    omitted_kinds = frozenset(
-        {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", *STATISTICS_DATA}
-        | {"DEFAULT ACL", "POLICY", *OMITTED_KINDS["no_publications"]}
-    )
-    names_missing_grantees = False  # Most objects get the target's grants. `TargetAccess` names the others.
-
-
 # The refresh runs ANALYZE itself, and the next refresh drops the previous database.
 FLAGS = RefreshFlags.from_dict(
     {**PRESETS["managed"], "no_owner": True, "no_security_labels": False, "analyze": False, "keep_days": 0}
 )
 
 
-def as_refresh(
-    prepared: PreparedRestore, script: Sequence[Statement], last_check: Callable[[], None]
-) -> PreparedRestore:
+def as_refresh(prepared: PreparedRestore, sql: str, last_check: Callable[[], None]) -> PreparedRestore:
     """Add a refresh's steps to a restore with `FLAGS`. `last_check` can raise to prevent the swap."""
     loader = prepared.loader
     if loader.contents.toc is None:
         raise JobFailed("A backup in plain format cannot be used for a refresh. Use another format.")
     source, plan = prepared.destination_spec.settings.source.settings, SettingsPlan()
-    steps = _Steps(loader, script, last_check, derived.Autovacuum(), loader.contents.toc, source, plan)
-    loader.before_rows = steps.pause_autovacuum if script else None
+    steps = _Steps(loader, sql, last_check, derived.Autovacuum(), loader.contents.toc, source, plan)
+    loader.before_rows = steps.pause_autovacuum if sql else None
     spec = replace(prepared.destination_spec, settings=plan, scrub=steps.scrub)
     return replace(prepared, destination_spec=spec)
 
@@ -77,7 +65,7 @@ def as_refresh(
 @dataclass
 class _Steps:
     loader: ArchiveLoader
-    script: Sequence[Statement]
+    sql: str
     last_check: Callable[[], None]
     autovacuum: derived.Autovacuum
     toc: Toc
@@ -105,17 +93,20 @@ class _Steps:
         with self._session(name) as session:
             access.copy_defaults(session)
             access.apply(session)  # This comes first, so that the SQL's GRANT and REVOKE have the last word.
-            if self.script:
+            if self.sql:
                 self.autovacuum.pause(session)  # Some materialized views are created after the rows.
                 with _without_forced_row_security(session):
-                    run_script(loader, name, self.script, search_path)
+                    triggers = TriggerGuard(session, self.sql)
+                    triggers.pause()
+                    run_script(loader, name, parse_script(self.sql), search_path)
+                    triggers.resume_and_check()
                 access.apply(session)
                 derived.refresh_views(session)
                 derived.delete_statistics(session)
                 loader.warnings += _exposure_warnings(session)
             loader.phase = "analyzing"
             analyze_database(loader.lock, name, loader.plan.jobs, loader.control)
-            if self.script:
+            if self.sql:
                 with _without_forced_row_security(session):
                     derived.refuse_stale_statistics(session)
                 self.autovacuum.resume(session)

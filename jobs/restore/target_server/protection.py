@@ -1,4 +1,4 @@
-"""Detect whether a restore target is a database that is marked as protected."""
+"""Detect whether a restore target is a guarded database, such as one that is marked as protected."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import logging
 import time
 from dataclasses import dataclass
 from pathlib import Path
+
+from django.db.models import QuerySet
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.metadata_database import QueryRunner
@@ -22,13 +24,14 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class _ProtectedDatabase:
-    """A protected database.
+class GuardedDatabase:
+    """A database that some jobs may not write to.
 
     `identifier` is its server's last known system identifier, or "". `conninfo` is None if its URL cannot be
     decrypted or parsed.
     """
 
+    row: Database
     host: str
     name: str
     identifier: str
@@ -40,7 +43,7 @@ def protected_by_address(conninfo: Conninfo, name: str) -> str | None:
 
     Only addresses are compared, so no connection to the server is needed.
     """
-    return _match_address(_load_protected(), conninfo, name)
+    return _protected_message(name) if find_by_address(_load_protected(), conninfo, name) else None
 
 
 def protection_reason(
@@ -57,36 +60,52 @@ def protection_reason(
     database also matches. `inside` is a session in that database, or None if it does not exist. The metadata
     database is queried through `read`, and no connection to it is held while other servers are contacted.
     """
-    protected = read(_load_protected)
-    if reason := _match_address(protected, conninfo, name):
-        return reason
+    found = find_target(read(_load_protected), conninfo, name, system_identifier, inside, folder)
+    return _protected_message(name) if found else None
+
+
+def find_target(
+    guarded: list[GuardedDatabase],
+    conninfo: Conninfo,
+    name: str,
+    system_identifier: str,
+    inside: Session | None,
+    folder: Path,
+) -> GuardedDatabase | None:
+    """Return the one among `guarded` that is the database `name`, by its address or its identity."""
+    if found := find_by_address(guarded, conninfo, name):
+        return found
     if inside is None:
         return None
-    known: list[Conninfo | None] = []
-    unknown: list[Conninfo | None] = []
-    for one in protected:
+    known: list[GuardedDatabase] = []
+    unknown: list[GuardedDatabase] = []
+    for one in guarded:
         if one.name != name:
             continue
         if not one.identifier or not system_identifier:
-            unknown.append(one.conninfo)
+            unknown.append(one)
         elif one.identifier == system_identifier:
-            known.append(one.conninfo)
+            known.append(one)
     deadline = time.monotonic() + MAX_CHECK_SECONDS
-    # A server with the same system identifier that cannot be checked counts as protected, to be safe. Servers
+    # A server with the same system identifier that cannot be checked counts as guarded, to be safe. Servers
     # with an unknown identifier do not: any user could register some to block everyone's restores.
     for other in known:
-        if time.monotonic() > deadline or _matches_target(other, inside, folder, default=True):
-            return _protected_message(name)
+        if time.monotonic() > deadline or _matches_target(other.conninfo, inside, folder, default=True):
+            return other
     for other in unknown:
-        if time.monotonic() < deadline and _matches_target(other, inside, folder, default=False):
-            return _protected_message(name)
+        if time.monotonic() < deadline and _matches_target(other.conninfo, inside, folder, default=False):
+            return other
     return None
 
 
-def _load_protected() -> list[_ProtectedDatabase]:
-    """Return the protected databases, identifying those with an unusable URL by their saved server facts."""
+def _load_protected() -> list[GuardedDatabase]:
+    return load_guarded(Database.objects.filter(protected=True))
+
+
+def load_guarded(rows: QuerySet[Database]) -> list[GuardedDatabase]:
+    """Return these databases, identifying those with an unusable URL by their saved server facts."""
     found = []
-    for row in Database.objects.filter(protected=True).select_related("user"):
+    for row in rows.select_related("user"):
         facts = row.facts if isinstance(row.facts, dict) else {}
         try:
             conninfo = conninfo_for(row)
@@ -95,13 +114,12 @@ def _load_protected() -> list[_ProtectedDatabase]:
             conninfo, host, name = None, facts.get("host", ""), facts.get("dbname", "")
             if not name:
                 log.warning("the protection of the database %r cannot be enforced: %s", row.name, error)
-        found.append(_ProtectedDatabase(host, name, str(facts.get("system_identifier") or ""), conninfo))
+        found.append(GuardedDatabase(row, host, name, str(facts.get("system_identifier") or ""), conninfo))
     return found
 
 
-def _match_address(protected: list[_ProtectedDatabase], conninfo: Conninfo, name: str) -> str | None:
-    found = any((one.host, one.name) == (conninfo.host_label, name) for one in protected)
-    return _protected_message(name) if found else None
+def find_by_address(guarded: list[GuardedDatabase], conninfo: Conninfo, name: str) -> GuardedDatabase | None:
+    return next((one for one in guarded if (one.host, one.name) == (conninfo.host_label, name)), None)
 
 
 def _protected_message(name: str) -> str:

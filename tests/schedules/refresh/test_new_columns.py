@@ -26,7 +26,7 @@ def reset_source(site: Site) -> Iterator[None]:
     site.sql('DROP TABLE IF EXISTS crm."New leads", visits_next', "shop")
 
 
-def test_they_are_named_until_the_sql_is_changed(site: Site) -> None:
+def test_they_are_named_until_the_sql_names_them(site: Site) -> None:
     assert "SQL was saved" not in str(completed(site.refresh()).warnings)
     site.sql(PHONE + LEADS + PARTITION, "shop")
     named = 'saved: table crm."New leads" and column public.people.phone.'
@@ -36,6 +36,10 @@ def test_they_are_named_until_the_sql_is_changed(site: Site) -> None:
     assert named in str(completed(site.refresh()).warnings)
 
     site.edit(refresh_sql=f"{SCRUB}-- Reviewed.")
+    assert named in str(completed(site.refresh()).warnings)
+    site.edit(refresh_sql=f"{SCRUB}-- people.phone")
+    assert 'saved: table crm."New leads".' in str(completed(site.refresh()).warnings)
+    site.edit(refresh_sql=f'{SCRUB}-- people.phone, crm."New leads"')
     assert "SQL was saved" not in str(completed(site.refresh()).warnings)
 
 

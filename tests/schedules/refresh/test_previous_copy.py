@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from unittest.mock import Mock
 
 import psycopg
@@ -57,3 +58,11 @@ def test_undo_says_beforehand_that_the_previous_copy_may_be_unscrubbed(site: Sit
     command = ("undo_restore", str(row.pk), "--user", row.user.username)
     assert "not scrubbed" in call(*command).err
     assert "not scrubbed" in call(*command, "--yes").out
+
+
+def test_the_database_from_before_the_first_refresh_outlives_later_refreshes(site: Site) -> None:
+    first, _, last = (completed(site.refresh()) for _ in range(3))
+
+    first.refresh_from_db()
+    assert site.extra_databases() == {first.kept_name, last.kept_name}
+    assert first.kept_until - first.completed_at > timedelta(days=7)

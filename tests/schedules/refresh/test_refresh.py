@@ -112,7 +112,8 @@ def test_the_application_sees_no_unscrubbed_value_during_a_failure_a_success_and
 
     assert poller.leaks == set()
     assert [name for name in poller.entered if name.startswith("pgbr_")] == []
-    assert (site.sql(EMAILS), site.extra_databases()) == ([("nobody",)], {resumed.kept_name})
+    original = RestoreJob.objects.filter(status="completed").earliest("created_at").kept_name
+    assert (site.sql(EMAILS), site.extra_databases()) == ([("nobody",)], {original, resumed.kept_name})
 
 
 def test_the_poller_finds_what_each_missing_safeguard_exposes(
@@ -200,7 +201,7 @@ def test_the_target_keeps_its_owner_settings_and_access_and_one_copy(site: Site)
 
     second = completed(again(site.restores, completed(site.refresh())))
 
-    assert site.extra_databases() == {other, second.kept_name}
+    assert site.extra_databases() == {other, first.kept_name, second.kept_name}
     assert (site.sql(DATABASE), site.sql(EMAILS)) == (before, [("nobody",)])
     work = """
         INSERT INTO people (email) VALUES ('new'); INSERT INTO crm.notes (body) VALUES ('new');

@@ -1,0 +1,222 @@
+"""Triggers and rules leave no real values in the target, or the refresh fails and names them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests import servers
+from tests.jobs.restore.conftest import completed
+from tests.schedules.refresh.conftest import Site
+from tests.setups.judges import Place
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+TABLES = """
+CREATE SCHEMA app;
+SET search_path = app;
+CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, derived text, search tsvector, edits int DEFAULT 0,
+    updated_at timestamptz);
+CREATE TABLE log (entry text);
+CREATE TABLE orders (user_id int REFERENCES users ON DELETE CASCADE, recipient text);
+CREATE TABLE logins (email text REFERENCES users (email) ON UPDATE CASCADE ON DELETE CASCADE);
+"""
+USERS = "INSERT INTO users (id, email) VALUES (1, 'hidden1'), (2, 'hidden2');"
+ROWS = f"{USERS} INSERT INTO orders VALUES (1), (2); INSERT INTO logins SELECT email FROM users;"
+UPDATE = "UPDATE app.users SET email = 'user' || id;"
+DELETE = "DELETE FROM app.users WHERE id = 2;"
+LOG_NEW = "INSERT INTO app.log VALUES (NEW::text); RETURN NULL;"
+LOG_OLD = "INSERT INTO app.log VALUES (OLD::text); RETURN NULL;"
+
+
+def trigger(when: str, body: str, name: str = "copier", table: str = "users", kind: str = "") -> str:
+    each = "" if "FOR EACH" in when else "FOR EACH ROW"
+    timing, _, rest = when.partition(" | ")
+    body = body if body.startswith("DECLARE") else f"BEGIN {body}"
+    return f"""
+    CREATE FUNCTION {name}_function() RETURNS trigger LANGUAGE plpgsql AS $$ {body} END $$;
+    CREATE {kind} TRIGGER {name} {timing} ON {table} {rest} {each} EXECUTE FUNCTION {name}_function();"""
+
+
+AUDIT = trigger("AFTER UPDATE OR DELETE", LOG_OLD)
+SEARCH = """CREATE TRIGGER search BEFORE INSERT OR UPDATE ON users FOR EACH ROW
+    EXECUTE FUNCTION tsvector_update_trigger(search, 'pg_catalog.simple', email);"""
+TOUCH = trigger(
+    "BEFORE UPDATE",
+    "IF NEW IS DISTINCT FROM OLD THEN NEW.updated_at = now();NEW.edits := OLD.edits + 1; END IF; RETURN NEW;",
+    "touch",
+)
+AUDITS = {
+    "row": AUDIT,
+    "always": AUDIT + "ALTER TABLE users ENABLE ALWAYS TRIGGER copier;",
+    "deferred": trigger("AFTER UPDATE OR DELETE | INITIALLY DEFERRED", LOG_OLD, kind="CONSTRAINT"),
+    "statement": trigger(
+        "AFTER UPDATE | REFERENCING OLD TABLE AS gone FOR EACH STATEMENT",
+        "INSERT INTO app.log SELECT gone::text FROM gone; RETURN NULL;",
+    ),
+    "function": "CREATE FUNCTION note(line text) RETURNS void LANGUAGE sql "
+    "AS 'INSERT INTO app.log VALUES (line)';"
+    + trigger("AFTER UPDATE", "PERFORM app.note(OLD.email); RETURN NULL;"),
+    "rule": "CREATE RULE copier AS ON UPDATE TO users DO ALSO INSERT INTO log VALUES (OLD.email);",
+}
+FILL_RECIPIENT = "SELECT email INTO NEW.recipient FROM app.users WHERE id = NEW.user_id; RETURN NEW;"
+DERIVE = "NEW.derived := upper(NEW.email); RETURN NEW;"
+CLEAR = "UPDATE app.users SET derived = NULL;"
+# The trigger, the place that the error names, and SQL that follows the error's advice.
+UNSAFE = {
+    "earlier audit rows": (
+        trigger("AFTER INSERT OR UPDATE", LOG_NEW),
+        "app.log",
+        "TRUNCATE app.log;",
+    ),
+    "only on insert": (trigger("BEFORE INSERT", DERIVE), "app.users.derived", CLEAR),
+    "only once": (
+        trigger("BEFORE INSERT OR UPDATE", f"IF NEW.derived IS NOT NULL THEN RETURN NEW; END IF; {DERIVE}"),
+        "app.users.derived",
+        CLEAR,
+    ),
+    "old value": (
+        trigger("BEFORE UPDATE OF email", "NEW.derived := OLD.email; RETURN NEW;"),
+        "app.users.derived",
+        CLEAR,
+    ),
+    "variable": (
+        trigger("BEFORE INSERT", "DECLARE v text; BEGIN v := NEW.email; NEW.derived := v; RETURN NEW;"),
+        "app.users.derived",
+        CLEAR,
+    ),
+    "another table": (
+        trigger("BEFORE INSERT", FILL_RECIPIENT, table="orders"),
+        "app.orders.recipient",
+        "UPDATE app.orders SET recipient = NULL;",
+    ),
+    "function": (
+        "CREATE FUNCTION email_of(int) RETURNS text RETURN (SELECT email FROM users WHERE id = $1);"
+        + trigger("BEFORE INSERT", "NEW.recipient = app.email_of(NEW.user_id); RETURN NEW;", table="orders"),
+        "app.orders.recipient",
+        "UPDATE app.orders SET recipient = NULL;",
+    ),
+    "unknown table": (
+        trigger(
+            "AFTER UPDATE", "EXECUTE format('INSERT INTO app.%I VALUES ($1)', 'log') USING OLD; RETURN NULL;"
+        ),
+        "cannot determine",
+        "\n-- reviewed: copier",
+    ),
+}
+
+
+@pytest.fixture(autouse=True)
+def reset_source(site: Site) -> Iterator[None]:
+    yield
+    site.sql("DROP SCHEMA IF EXISTS app CASCADE", "shop")
+
+
+def create(site: Site, triggers: str) -> None:
+    site.sql(TABLES + triggers + ROWS, "shop")
+
+
+def assert_scrubbed(site: Site, tmp_path) -> None:
+    Place(site.server, "staging").run("pg_dump", "--schema=app", "--data-only", f"--file={tmp_path}/rows")
+    rows = (tmp_path / "rows").read_text().lower()
+    assert "user1" in rows
+    assert "hidden" not in rows
+
+
+def states(site: Site, name: str) -> list[tuple[str, str]]:
+    query = """SELECT tgname::text || tgrelid::regclass, tgenabled::text
+        FROM pg_trigger WHERE NOT tgisinternal
+        UNION ALL SELECT rulename, ev_enabled::text FROM pg_rewrite WHERE rulename = 'copier' ORDER BY 1"""
+    return site.sql(query, name)
+
+
+@pytest.mark.parametrize("kind", AUDITS)
+def test_an_audit_gets_nothing_while_foreign_keys_and_other_triggers_act(site: Site, tmp_path, kind) -> None:
+    create(site, AUDITS[kind] + SEARCH + TOUCH)
+    site.edit(refresh_sql=UPDATE + DELETE)
+
+    completed(site.refresh())
+
+    assert_scrubbed(site, tmp_path)
+    assert site.sql("SELECT search::text, edits FROM app.users") == [("'user1':1", 1)]
+    assert site.sql("SELECT user_id, email FROM app.orders, app.logins") == [(1, "user1")]
+    assert states(site, "staging") == states(site, "shop")
+    site.sql("UPDATE app.users SET email = 'later'")
+    assert site.sql("SELECT entry ~ 'user1' FROM app.log") == [(True,)]
+
+
+def test_the_audit_of_a_partitioned_table_gets_nothing(site: Site, tmp_path) -> None:
+    tables = """CREATE SCHEMA app; SET search_path = app; CREATE TABLE log (entry text);
+        CREATE TABLE users (id int, email text) PARTITION BY LIST (id);
+        CREATE TABLE users_all PARTITION OF users DEFAULT;"""
+    site.sql(tables + AUDIT + USERS, "shop")
+    site.edit(refresh_sql=UPDATE)
+
+    completed(site.refresh())
+
+    assert_scrubbed(site, tmp_path)
+    assert states(site, "staging") == states(site, "shop")
+
+
+def test_a_copy_that_a_trigger_updates_follows_the_scrub(site: Site, tmp_path) -> None:
+    body = "UPDATE app.orders SET recipient = NEW.email WHERE user_id = NEW.id; RETURN NULL;"
+    create(site, trigger("AFTER UPDATE", body))
+    site.sql("UPDATE app.users SET edits = 1", "shop")
+    site.edit(refresh_sql=UPDATE)
+
+    completed(site.refresh())
+
+    assert_scrubbed(site, tmp_path)
+
+
+@pytest.mark.parametrize("kind", UNSAFE)
+@pytest.mark.parametrize("script", [UPDATE, UPDATE + DELETE], ids=["update", "update and delete"])
+def test_a_trigger_that_leaves_real_values_fails_the_refresh(site: Site, tmp_path, kind, script) -> None:
+    definition, place, remedy = UNSAFE[kind]
+    create(site, definition)
+    site.edit(refresh_sql=script)
+
+    error = str(site.refresh().error)
+
+    assert 'The trigger "copier" on app.' in error
+    assert place in error
+    assert site.sql("SELECT email FROM people") == [("tester",)]
+    assert site.extra_databases() == set()
+    site.edit(refresh_sql=script + remedy)
+    completed(site.refresh())
+    assert_scrubbed(site, tmp_path)
+
+
+def test_the_sql_cannot_switch_the_protection_off_by_accident(site: Site, tmp_path) -> None:
+    create(site, AUDIT + SEARCH)
+    disable, enable = (f"ALTER TABLE app.users {action} TRIGGER USER;" for action in ("DISABLE", "ENABLE"))
+    site.edit(refresh_sql=disable + UPDATE + enable)
+    assert 'The trigger "search"' in str(site.refresh().error)
+
+    site.edit(refresh_sql=enable + UPDATE)
+    assert 'The trigger "copier"' in str(site.refresh().error)
+
+    superuser = site.register("staging", servers.SUPERUSER)
+    as_replica = "SET session_replication_role = replica; UPDATE app.users SET search = NULL;"
+    site.edit(refresh_target=superuser, refresh_sql=f"{as_replica} {UPDATE} TRUNCATE app.logins")
+    completed(site.refresh())
+    assert_scrubbed(site, tmp_path)
+
+
+def test_a_trigger_that_the_sql_disables_stays_disabled(site: Site) -> None:
+    create(site, AUDIT)
+    site.edit(refresh_sql=f"ALTER TABLE app.users DISABLE TRIGGER copier; {UPDATE}")
+
+    completed(site.refresh())
+
+    assert states(site, "staging") == [("copierapp.users", "D")]
+
+
+def test_an_audit_of_a_table_that_is_not_scrubbed_keeps_its_rows(site: Site) -> None:
+    create(site, trigger("AFTER INSERT", LOG_NEW, table="orders"))
+    site.edit(refresh_sql=UPDATE)
+
+    completed(site.refresh())
+
+    assert site.sql("SELECT count(*) FROM app.log") == [(2,)]
