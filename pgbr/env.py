@@ -32,7 +32,12 @@ EMAIL_URL_FORMAT = (
     "smtp+tls://user:password@host:587, smtp://… or smtp+ssl://… (percent-encode @ : / ? # % in values)"
 )
 # Maps a URL scheme to (default port, use STARTTLS, use implicit TLS).
-SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
+SMTP_SCHEMES = {
+    "smtp": (25, False, False),
+    "smtp+tls": (587, True, False),
+    "smtp+ssl": (465, False, True),
+    "smtp+insecure": (25, False, False),
+}
 # The names of syslog and other logging libraries, and Python's numbers.
 LOG_LEVEL_ALIASES = {
     "trace": "debug", "verbose": "debug", "notice": "info", "information": "info", "warn": "warning",
@@ -225,6 +230,7 @@ def email() -> dict[str, Any]:
         "EMAIL_HOST_PASSWORD": unquote(parts.password or ""),
         "EMAIL_USE_TLS": tls,
         "EMAIL_USE_SSL": ssl,
+        "EMAIL_INSECURE": parts.scheme == "smtp+insecure",
     }
 
 

@@ -217,6 +217,7 @@ STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
 
 # Notifications --------------------------------------------------------------------------------------
 
+EMAIL_INSECURE: bool  # Django declares the other settings of the next line.
 globals().update(env.email())  # Sets EMAIL_HOST and related settings. An empty host disables email.
 EMAIL_TIMEOUT = 30  # Seconds for each reply.
 DEFAULT_FROM_EMAIL = env.text("DEFAULT_FROM_EMAIL", "pgbr@localhost")

@@ -18,6 +18,10 @@ from pgbr.util.http import Deadline, RequestFailed, RequestTimeout
 # Shorter than the outbox's lease, and than the gap allowed between problem checks, which share the thread.
 SESSION_SECONDS = 120.0
 AUTH_ACCEPTED, AUTH_CONTINUE = 235, 334
+INSECURE_ADVICE = (
+    "Enable STARTTLS on the server, and set SSL_CERT_FILE if a private CA signed its certificate. To send "
+    "the password without that protection, start EMAIL_URL with smtp+insecure://."
+)
 
 
 def send_email(mail: EmailMessage) -> None:
@@ -41,10 +45,8 @@ def send_email(mail: EmailMessage) -> None:
             raise RequestFailed(f"{host} did not accept the email: {_error_text(error)}") from error
 
 
-def has_unprotected_password() -> bool:
-    """Return whether EMAIL_URL has a password, but does not require TLS."""
-    requires_tls = settings.EMAIL_USE_TLS or settings.EMAIL_USE_SSL
-    return bool(settings.EMAIL_HOST_USER and settings.EMAIL_HOST_PASSWORD and not requires_tls)
+def has_password() -> bool:
+    return bool(settings.EMAIL_HOST_USER and settings.EMAIL_HOST_PASSWORD)
 
 
 class _Session(smtplib.SMTP):
@@ -63,18 +65,23 @@ class _Session(smtplib.SMTP):
         return sock
 
     def secure(self) -> None:
-        """Use STARTTLS if it is required, or if it is offered and there is a password to protect."""
+        """Use STARTTLS if the scheme or a password requires it. With smtp+insecure://, it is optional."""
         self.ehlo_or_helo_if_needed()
         if settings.EMAIL_USE_TLS:
             self.starttls(context=ssl.create_default_context())
-        elif has_unprotected_password() and self.has_extn("starttls"):
-            try:
-                self.starttls(context=_opportunistic_context())
-            except OSError as error:
-                raise OSError(
-                    f"STARTTLS failed, so the password was not sent ({_error_text(error)}). "
-                    "Repair or disable STARTTLS on the server."
-                ) from error
+        elif settings.EMAIL_USE_SSL or not has_password():
+            return
+        elif not settings.EMAIL_INSECURE:
+            self._protect_password(ssl.create_default_context(), INSECURE_ADVICE)
+        elif self.has_extn("starttls"):
+            self._protect_password(_opportunistic_context(), "Repair or disable STARTTLS on the server.")
+
+    def _protect_password(self, context: ssl.SSLContext, advice: str) -> None:
+        try:
+            self.starttls(context=context)
+        except OSError as error:
+            reason = _error_text(error).rstrip(".")
+            raise OSError(f"STARTTLS failed, so the password was not sent ({reason}). {advice}") from error
 
     def authenticate(self) -> None:
         user, password = settings.EMAIL_HOST_USER, settings.EMAIL_HOST_PASSWORD
@@ -99,7 +106,7 @@ class _Session(smtplib.SMTP):
 
 
 def _opportunistic_context() -> ssl.SSLContext:
-    """Accept any certificate and old protocol versions, because smtp:// accepts even clear text."""
+    """Accept any certificate and old protocol versions, because the scheme accepts even clear text."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -53,11 +53,11 @@ def email_findings() -> list[Finding]:
     return [finding for finding in run_checks() if finding.title == "email"]
 
 
-def test_smtp_password_is_sent_over_starttls_even_with_an_unverifiable_certificate(
+def test_insecure_scheme_uses_starttls_even_with_an_unverifiable_certificate(
     server: MailSink, send: Send, tls: ssl.SSLContext
 ) -> None:
     server.tls = tls
-    send("smtp://ann:secret@")
+    send("smtp+insecure://ann:secret@")
     assert (server.logins, len(server.mails)) == ([("ann", "secret")], 1)
     assert server.clear_text.endswith(b"STARTTLS\r\n")
 
@@ -69,7 +69,7 @@ def test_server_with_only_an_old_tls_version_still_gets_email(
     tls.set_ciphers("DEFAULT:@SECLEVEL=0")
     tls.minimum_version = tls.maximum_version = ssl.TLSVersion.TLSv1
     server.tls = tls
-    send("smtp://ann:secret@")
+    send("smtp+insecure://ann:secret@")
     assert len(server.mails) == 1
     assert server.clear_text.endswith(b"STARTTLS\r\n")
 
@@ -80,12 +80,20 @@ def test_failed_starttls_never_falls_back_to_clear_text(
 ) -> None:
     server.tls, server.replies = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), replies  # It has no certificate.
     with pytest.raises(RequestFailed, match="STARTTLS failed"):
-        send("smtp://ann:secret@")
+        send("smtp+insecure://ann:secret@")
     assert (server.logins, server.mails) == ([], [])
 
 
-def test_server_without_starttls_still_gets_email(server: MailSink, send: Send) -> None:
-    send("smtp://ann:secret@")
+@pytest.mark.parametrize("offers_starttls", [False, True], ids=["no STARTTLS", "unknown certificate"])
+def test_password_needs_verified_tls_and_the_error_names_the_way_to_send_it_anyway(
+    server: MailSink, send: Send, tls: ssl.SSLContext, offers_starttls: bool
+) -> None:
+    server.tls = tls if offers_starttls else None
+    with pytest.raises(RequestFailed, match=r"the password was not sent.*smtp\+insecure://"):
+        send("smtp://ann:secret@")
+    assert (server.logins, server.mails) == ([], [])
+    assert b"AUTH" not in server.clear_text
+    send("smtp+insecure://ann:secret@")
     assert (server.logins, len(server.mails)) == ([("ann", "secret")], 1)
 
 
@@ -96,7 +104,7 @@ def test_starttls_is_not_tried_without_a_password(server: MailSink, send: Send) 
     assert email_findings() == []
 
 
-@pytest.mark.parametrize("scheme", ["smtp+tls", "smtp+ssl"])
+@pytest.mark.parametrize("scheme", ["smtp", "smtp+tls", "smtp+ssl"])
 def test_smtp_tls_and_ssl_url_schemes_verify_the_server_certificate(
     server: MailSink, send: Send, tls: ssl.SSLContext, scheme: str, tmp_path: Path
 ) -> None:
@@ -114,7 +122,7 @@ def test_doctor_recommends_required_tls_for_smtp_and_its_advice_works(
     server: MailSink, send: Send, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     server.tls = tls
-    send("smtp://ann:secret@")
+    send("smtp+insecure://ann:secret@")
     (finding,) = email_findings()
     assert finding.level is Level.WARNING
     assert all(word in finding.remedy for word in ("smtp+tls://", f":{server.port}", "SSL_CERT_FILE"))
@@ -130,7 +138,7 @@ def test_non_ascii_smtp_credentials_are_sent_as_utf8(
     server: MailSink, send: Send, tls: ssl.SSLContext, mechanisms: str
 ) -> None:
     server.tls, server.mechanisms = tls, mechanisms
-    send("smtp://jörg:pä%E2%82%AC@")
+    send("smtp+insecure://jörg:pä%E2%82%AC@")
     assert (server.logins, len(server.mails)) == ([("jörg", "pä€")], 1)
 
 
@@ -140,7 +148,7 @@ def test_failed_smtp_login_with_a_non_ascii_password_reports_the_cause(
 ) -> None:
     server.mechanisms = mechanisms
     with pytest.raises(RequestFailed, match=reason):
-        send("smtp://ann:wrong-ä@")
+        send("smtp+insecure://ann:wrong-ä@")
     assert server.mails == []
 
 
@@ -148,7 +156,7 @@ def test_email_accepted_after_twelve_seconds_succeeds(
     server: MailSink, send: Send, twelve_seconds: float
 ) -> None:
     server.before_accepting = lambda: time.sleep(twelve_seconds)
-    send("smtp://")
+    send("smtp+insecure://")
     assert len(server.mails) == 1
 
 
@@ -163,5 +171,5 @@ def test_unresponsive_smtp_server_is_reported_as_a_timeout(
     released = threading.Event()
     server.before_accepting = lambda: released.wait(10)
     with pytest.raises(RequestTimeout, match="did not respond within 1 s"):
-        send("smtp://")
+        send("smtp+insecure://")
     released.set()
