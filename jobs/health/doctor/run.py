@@ -11,6 +11,7 @@ from django.db.utils import Error
 from django.utils.module_loading import import_string
 
 from jobs.health.doctor import (
+    backups,
     bugs,
     connectivity,
     host,
@@ -55,6 +56,7 @@ def run_checks() -> Iterator[Finding]:
         reported.add(finding.title)
         yield finding
     yield from (one for one in _run_check("problems", check_problems) if one.title not in reported)
+    yield from _run_check(backups.SUBJECT, backups.check_latest_backups)
     yield from _run_check("databases", lambda: connectivity.check_servers(tools))
     yield from _run_check("point-in-time recovery", pitr_servers.check_pitr)
     yield from _run_check(bugs.SUBJECT, bugs.check_pitr_sources)
