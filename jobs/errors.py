@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from pgbr.postgres.client.mask import mask_secrets, passwords_in_arguments
+
 
 class ServiceError(Exception):
     """The request cannot be fulfilled. The message gives the reason and the remedy."""
@@ -10,6 +12,10 @@ class ServiceError(Exception):
 
 class NotFound(ServiceError):
     """The object does not exist or belongs to another user. The two cases look the same."""
+
+    def __init__(self, message: str) -> None:
+        # The message repeats the name, which may be a URL that was given by mistake.
+        super().__init__(mask_secrets(message, passwords_in_arguments(message.split())))
 
 
 class AmbiguousName(NotFound):

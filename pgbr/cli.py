@@ -11,13 +11,15 @@ import gc
 import io
 import os
 import sys
+from argparse import ArgumentParser
 from contextlib import suppress
 from itertools import takewhile
+from typing import NoReturn
 
 from pgbr import __version__, help_text, invocation
 from pgbr.command_names import BY_NAME, module_of, split_name
 from pgbr.command_table import SUBJECTS
-from pgbr.postgres.client.mask import masker, passwords_in_arguments
+from pgbr.postgres.client.mask import mask_usage_error, masker, passwords_in_arguments
 
 SETTINGS_MODULE = "pgbr.settings"
 HELP_FLAGS = {"-h", "--help", "--help-all"}
@@ -59,6 +61,12 @@ def main() -> None:
 
 def _mask_passwords_in_errors() -> None:
     """Keep the command line's passwords out of stderr, because errors quote rejected arguments."""
+    fail = ArgumentParser.error  # Patching the class also covers the parsers of Django and Gunicorn.
+
+    def error(parser: ArgumentParser, message: str) -> NoReturn:
+        fail(parser, mask_usage_error(message, sys.argv[1:]))
+
+    ArgumentParser.error = error  # type: ignore[method-assign,assignment]
     if secrets := passwords_in_arguments(sys.argv[1:]):
         mask = masker(secrets)
         write = sys.stderr.write

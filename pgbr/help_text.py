@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Iterable, Sequence
 
@@ -93,7 +94,9 @@ def exists(name: str) -> bool:
 def unknown_command_message(words: Sequence[str]) -> str:
     """Return the error message for a command line whose command does not exist."""
     subject = words[0] if words[0] in SUBJECTS else ""
-    message = f"Unknown command: {' '.join(words[: 2 if subject else 1])!r}."
+    typed = " ".join(words[: 2 if subject else 1])
+    # Anything but words may be a secret that was pasted in the wrong place.
+    message = f"Unknown command: {typed!r}." if re.fullmatch("[a-z_ -]+", typed) else "Unknown command."
     similar = [name for name in suggest(words) if name != subject]
     if similar:
         message += f" Did you mean {' or '.join(f'`{command(name)}`' for name in similar)}?"

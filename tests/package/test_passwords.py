@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from jobs.services import NotFound, find_database
 from pgbr.postgres.client.mask import masker, passwords_in_arguments
 from tests.workers import CHECKOUT, process_environment
 
@@ -41,6 +42,16 @@ def error_of(*arguments, program=("manage.py",)):
         (["database", "list", URL], "no database named"),
         (["check", URL, "--traceback"], "Traceback"),
         (["web", URL], "unrecognized arguments"),
+        (["database", "add", "shop", "--password-stdin", "hunter2"], "--password-stdin ••••"),
+        (["database", "list", "--token=hunter2", "-phunter2"], "unrecognized arguments: --token ••••"),
+        (["database", "add", "shop", "--json=hunter2"], "ignored explicit argument"),
+        (["database", "add", "shop", "--s=hunter2"], "could match"),
+        (["database", "add", "shop", "--sslmode", "hunter'2"], "verify-full"),
+        (["job", "list", "--limit", "hunter2"], "argument --limit"),
+        (["job", "wait", "--timeout", "hunter2" * 10], "not a number"),
+        (["showmigrations", "--verbosity", "hunter2"], "invalid int value"),
+        (["web", "--workers", "hunter2"], "invalid int value"),
+        (["database", "hunter2"], "Unknown command"),
     ],
 )
 def test_error_does_not_repeat_a_password(superuser, arguments, message):
@@ -82,6 +93,13 @@ def test_connection_string_without_its_option_names_the_option(program, argument
 def test_password_is_masked_when_quoted_lowercased_or_cut_short(argument, quoted):
     masked = masker(passwords_in_arguments([argument]))(quoted(argument))
     assert set(masked).isdisjoint("xyz"), masked
+
+
+@pytest.mark.parametrize("name", [URL, KEYWORDS])
+def test_unknown_name_is_not_repeated_with_its_password_outside_commands(superuser, name):
+    with pytest.raises(NotFound, match="no database named") as raised:
+        find_database(superuser, name)
+    assert "hunt" not in str(raised.value)
 
 
 def test_password_that_is_a_common_word_leaves_other_text_alone():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from urllib.parse import quote, quote_plus
 
 MASK = "••••"
@@ -17,6 +17,12 @@ ARGUMENT_PASSWORDS = (
     re.compile(r"((?:password|pwd)\s*=|--password\0(?!-))([^\0]+)", re.IGNORECASE),
 )
 MAX_EXCERPT_CHARS = 200  # Messages shorten a value to less than this.
+LONG_OPTION = re.compile(r"--[a-z][a-z-]*(?==|$)")
+# The start of argparse's list, its words, and what follows them: similar options, or a line of advice.
+LISTED_ARGUMENTS = re.compile(
+    r"(unrecognized arguments: |ambiguous option: )(.*?)( could match --.*|\nTo [^\n]*\Z|\Z)", re.DOTALL
+)
+QUOTED_ARGUMENT = re.compile(r"""(?<!\w)(?:'(?:[^'\\]|\\.)+'|"(?:[^"\\]|\\.)+")""")
 
 
 def mask_secrets(text: str, secrets: Iterable[str]) -> str:
@@ -37,6 +43,27 @@ def masker(secrets: Iterable[str]) -> Callable[[str], str]:
         return text
 
     return mask
+
+
+def mask_usage_error(message: str, arguments: Sequence[str]) -> str:
+    """Mask the values that an error of argparse repeats, because a stray or mistyped one may be a secret.
+
+    The names of options stay, and so does a list of choices.
+    """
+    if listed := LISTED_ARGUMENTS.match(message):
+        start, words, end = listed.groups()
+        shown = []
+        for word in words.split():
+            option = LONG_OPTION.match(word)
+            shown.append(option[0] if option else MASK)
+        return start + " ".join(shown) + end
+    message, separator, choices = message.partition(" (choose from ")
+    given = repr(list(arguments)).lower().replace("\\", "")
+
+    def mask_if_given(quoted: re.Match[str]) -> str:
+        return MASK if quoted[0][1:-1].lower().replace("\\", "") in given else quoted[0]
+
+    return QUOTED_ARGUMENT.sub(mask_if_given, message) + separator + choices
 
 
 def passwords_in_arguments(arguments: Iterable[str]) -> set[str]:

@@ -156,7 +156,7 @@ def test_usage_error_exits_with_2_and_leaves_stdout_empty(manage: Call) -> None:
     said = manage("enqueue_backup", "shop", "--format", "zip", "--json")
 
     assert (said.code, said.out) == (2, "")
-    assert "invalid choice: 'zip'" in said.err
+    assert "--format: invalid choice" in said.err
 
 
 def test_unknown_database_name_exits_with_2_and_leaves_stdout_empty(manage: Call, superuser: User) -> None:
