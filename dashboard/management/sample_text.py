@@ -8,7 +8,7 @@ from itertools import groupby
 from os.path import commonprefix
 
 from dashboard.management.text import format_table, printable
-from jobs.repair.engine.model.conventions import SECRET, bookkeeping_of, title_columns
+from jobs.repair.engine.model.conventions import bookkeeping_of, holds_secret, title_columns
 from jobs.repair.engine.model.reasons import for_display
 from jobs.repair.engine.model.report import Sample
 from pgbr.logs import escape_controls
@@ -86,7 +86,7 @@ def _main_columns(samples: list[Sample]) -> list[str]:
     is_looked_up = any(sample.action == "none" and not sample.stays for sample in samples)
     is_unknown = not title_columns(tuple(names)) and any(sample.action != "update" for sample in samples)
     if is_looked_up or is_unknown or not key:
-        first += [name for name in names if not SECRET.search(name)]
+        first += [name for name in names if not holds_secret(samples[0].table, name)]
     return list(dict.fromkeys(first))
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from os.path import commonprefix
 
 from jobs.pitr.transactions.summary import VERBS
-from jobs.row_history.result import Entry, RowChange
+from jobs.repair.engine.model.secret_values import SecretMask
+from jobs.row_history.result import Entry, History, RowChange
 from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_CHARS, CONTEXT_CHARS = 120, 20
@@ -53,6 +54,30 @@ def changed_values(change: RowChange) -> list[tuple[str, list[Excerpt]]]:
             values.append(excerpt(side[name], difference) if name in side else Excerpt(None, is_unread=True))
         found.append((name, values))
     return found
+
+
+def masked(history: History) -> History:
+    """Return a history with placeholders for its password hashes and tokens."""
+    mask = SecretMask()
+
+    def masked_entry(entry: Entry) -> Entry:
+        return replace(entry, changes=[_masked_change(change, mask) for change in entry.changes])
+
+    entries = list(map(masked_entry, history.entries))
+    return replace(history, entries=entries, inserted=list(map(masked_entry, history.inserted)))
+
+
+def _masked_change(change: RowChange, mask: SecretMask) -> RowChange:
+    table = change.table
+    old = change.old and mask.values(table, change.old)
+    new = change.new and mask.values(table, change.new)
+    key, labels = mask.values(table, change.key), mask.values(table, change.labels)
+    for whole, shown in ((change.old, old), (change.new, new)):
+        for name in labels:
+            # A label can be the middle of a long value, where the form of a secret no longer shows.
+            if whole and shown and whole.get(name) != shown.get(name):
+                labels[name] = excerpt(shown[name]).with_marks
+    return replace(change, key=key, old=old, new=new, labels=labels)
 
 
 def shown_changes(entry: Entry, *, is_search: bool) -> list[RowChange]:

@@ -19,7 +19,7 @@ def find_origin(row: RestoreJob, transactions: Collection[str], *, by: User) -> 
     result = view_newest(row, by=by)
     if result is None:
         return None
-    for entry in (*result.history.entries, *result.history.inserted):
+    for entry in (*result.unmasked.entries, *result.unmasked.inserted):
         if entry.transaction in transactions and entry.changes:
             change = shown_changes(entry, is_search=bool(result.query.search))[0]
             titles = [change.labels[name] for name in title_columns(tuple(change.labels))]

@@ -22,6 +22,7 @@ from jobs.repair.engine.repeats import reverted_transactions
 from jobs.repair.previews import stored
 from jobs.repair.selections.selection import parse_where
 from jobs.restore.enqueue import require_visible
+from jobs.row_history.display import masked
 from jobs.row_history.query import HistoryQuery
 from jobs.row_history.result import Entry, Gap, History, RowChange
 from pgbr.util.text import iso_time
@@ -38,12 +39,14 @@ class StoredHistory:
     """A job's query and result, which are deleted at `expires_at`.
 
     If it `is_provisional`, the job is still running, and has read only the history's own period.
+    Password hashes and tokens are masked in `history`. JSON has them as they are in `unmasked`.
     """
 
     server: PitrServer
     database: Database
     query: HistoryQuery
     history: History
+    unmasked: History
     expires_at: datetime
     is_provisional: bool = False
 
@@ -66,7 +69,7 @@ class StoredHistory:
 
     def as_dict(self) -> dict[str, Any]:
         notes = [*self.history.notes, *self.advice]
-        return _as_dict(self.history) | {"notes": notes, "expires_at": iso_time(self.expires_at)}
+        return _as_dict(self.unmasked) | {"notes": notes, "expires_at": iso_time(self.expires_at)}
 
 
 def require_rights(database: Database, by: User) -> None:
@@ -138,7 +141,9 @@ def _view(row: RestoreJob, part: str, by: User) -> StoredHistory | None:
         for place, entry in enumerate(entries):
             if revert := reverted.get(entry.transaction):
                 entries[place] = replace(entry, reverted_by=revert.job_id, partly_reverted=revert.is_partial)
-    return StoredHistory(server, database, query, history, expires_at, is_provisional=part == PROVISIONAL)
+    return StoredHistory(
+        server, database, query, masked(history), history, expires_at, is_provisional=part == PROVISIONAL
+    )
 
 
 def put_query(job_id: UUID, query: HistoryQuery) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -17,8 +17,9 @@ from jobs.models import RestoreJob
 from jobs.pitr.servers import require_superuser
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.nearby import NearbyValues
-from jobs.repair.engine.model.report import CommonValue, Sample
-from jobs.repair.orders.order import RepairOrder, recorded_order
+from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
+from jobs.repair.engine.model.secret_values import SecretMask
+from jobs.repair.orders.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.previews import stored
 from jobs.repair.selections.selection import Filter
 from jobs.restore.enqueue import refuse_protected, require_visible
@@ -30,7 +31,10 @@ from pgbr.util.text import iso_time
 
 @dataclass(frozen=True)
 class RowValues:
-    """A job's samples and all else that has row values, which are deleted at `expires_at`."""
+    """A job's samples and all else that has row values, which are deleted at `expires_at`.
+
+    Password hashes and tokens are masked, except in the JSON of `as_dict`, which takes them from `unmasked`.
+    """
 
     expires_at: datetime
     samples: list[Sample] = field(repr=False)
@@ -39,8 +43,11 @@ class RowValues:
     notes: list[str] = field(repr=False)
     nearby: list[NearbyValues] = field(repr=False)
     origin: Origin | None = field(repr=False)
+    unmasked: RowValues | None = field(default=None, repr=False)
 
     def as_dict(self) -> dict[str, Any]:
+        if self.unmasked:
+            return self.unmasked.as_dict()
         return {
             "samples": [asdict(sample) for sample in self.samples if not sample.stays],
             "staying_rows": [asdict(sample) for sample in self.samples if sample.stays],
@@ -94,7 +101,7 @@ def view_rows(row: RestoreJob, *, by: User) -> RowValues:
             "than a day."
         )
     record_action(by, "view rows", row, target=row.target_name)
-    return RowValues(
+    values = RowValues(
         until,
         samples,
         stored.load_filter(row),
@@ -102,6 +109,27 @@ def view_rows(row: RestoreJob, *, by: User) -> RowValues:
         stored.load_notes(row),
         stored.load_nearby_values(row),
         stored.load_origin(row),
+    )
+    return _masked(values, recorded_report(row.repair))
+
+
+def _masked(values: RowValues, report: RepairReport | None) -> RowValues:
+    mask = SecretMask()
+    samples = [mask.sample(sample) for sample in values.samples]
+    tables = {group.id: group.table for group in report.groups} if report else {}
+    common_values = []
+    for common in values.common_values:
+        value = mask.value(tables.get(common.group, ""), common.column, common.value)
+        common_values.append(replace(common, value=value))
+    nearby = []
+    for line in values.nearby:
+        titles = list(map(mask.text, line.titles))
+        nearby.append(replace(line, values=mask.values("", line.values), titles=titles))
+    if origin := values.origin:
+        origin = replace(origin, key=mask.values(origin.table, origin.key), title=mask.text(origin.title))
+    notes = list(map(mask.text, values.notes))
+    return RowValues(
+        values.expires_at, samples, values.conditions, common_values, notes, nearby, origin, values
     )
 
 

@@ -59,7 +59,9 @@ def test_samples_fit_the_terminal_while_json_and_downloads_keep_everything(repai
     monkeypatch.chdir(tmp_path)
     repairs.call("job", "skipped-rows", job)
     (download,) = tmp_path.glob("skipped-rows-*.csv")
+    assert HASH not in whole
+    assert HASH in samples
+    assert HASH in download.read_text()
     for output in (whole, samples, download.read_text()):
-        assert HASH in output
         assert SETTINGS[-1] in output
         assert f"{BIO}Retired." in output

@@ -64,7 +64,20 @@ TREES = (
 TREE_SCOPES = ("tree_id", "root_id", "root", "tree_root")  # Django, Rails and Doctrine
 # The first pattern that a column's name matches makes it the one that people know the row by.
 TITLES = ("title|subject|headline", "name", "user_?name|login|email|label|slug", ".*(title|name)")
-SECRET = re.compile("pass|secret|token|hash|salt", re.IGNORECASE)  # Such values are not printed unasked.
+# The ends of the names of columns with secrets. `secret_values` also recognizes secrets by their form.
+SECRETS = (
+    "(password|passwd|passphrase|pwd|secret|token)(hash|digest|encrypted|ciphertext|key|value)?",  # many
+    "salt|user_pass|activation_key",  # Devise, WordPress
+    "(reset|remember|activation)_digest",  # Rails
+    "session_(key|data)",  # Django
+    "security_stamp",  # ASP.NET Identity
+    "(api|access|private|signing|encryption)_key(hash|digest)?",  # many
+    "^t?otp|(recovery|backup)_codes",  # Devise, Laravel Fortify
+)
+SECRET_COLUMN = re.compile(f"(?:{'|'.join(SECRETS).replace('_', '')})$")
+# In such a table, these columns are the secret: Django REST framework, django-otp, Rails' session store.
+SECRET_TABLE = re.compile("(token|session|api_?key|otp_?device|secret)s?$")
+SECRET_IN_TABLE = ("key", "value", "digest", "hash", "session_id")
 # A person's title is a job or a salutation.
 SURNAME = re.compile("(last|family|sur)_?name", re.IGNORECASE)
 PERSON_TITLES = ("(full_?|display_?)?name", "user_?name|login|email", SURNAME.pattern)
@@ -81,6 +94,14 @@ def bookkeeping_of(name: str) -> Bookkeeping | None:
         if pattern.fullmatch(_plain(name)):
             return meaning
     return None
+
+
+@lru_cache(maxsize=1024)
+def holds_secret(table: str, column: str) -> bool:
+    """Return whether the names of a column and its table say that it has passwords, tokens or keys."""
+    if column.lower() in SECRET_IN_TABLE and SECRET_TABLE.search(table.lower()):
+        return True
+    return bool(SECRET_COLUMN.search(_plain(column)))
 
 
 def names_writer(name: str) -> bool:

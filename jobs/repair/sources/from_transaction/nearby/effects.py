@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from jobs.repair.decoding.catalog import Column
-from jobs.repair.engine.model.conventions import SECRET, bookkeeping_of, title_columns
+from jobs.repair.engine.model.conventions import bookkeeping_of, title_columns
 from jobs.repair.engine.model.nearby import NearbyValues
 from jobs.repair.engine.model.report import MAX_SAMPLES, short_title
 from pgbr.postgres.wal.rows import WrongLayout, content_of, is_compressed, pointer_in, split_row
@@ -147,7 +147,7 @@ class Printer:
 
     def _text(self, one: Field, datum: bytes) -> str | None:
         if one.type_oid in TEXTS:
-            if self.encoding is None or SECRET.search(one.name) or pointer_in(datum) or is_compressed(datum):
+            if self.encoding is None or pointer_in(datum) or is_compressed(datum):
                 return None
             return short_title(content_of(datum).decode(self.encoding, "replace"))
         if one.type_oid == BOOLEAN:
