@@ -13,14 +13,19 @@ import os
 import re
 import sys
 import threading
+from collections.abc import Iterator
 from datetime import UTC, datetime
+from pkgutil import resolve_name
 from typing import Any
+
+from pgbr.util.private_text import hide
 
 FIELDS = (
     "job", "queue", "attempt", "worker", "kind", "database", "source", "target", "schedule", "schedule_id",
     "size", "duration",
 )  # fmt: skip
 JSON_FIELDS = ("event", "error")  # A text line has these in its message.
+MARK_ERROR = "pgbr.postgres.client.quoted_values:mark_error"  # That package imports this module.
 OWN_LOGGERS = ("pgbr", "jobs", "schedules", "dashboard")
 # Django, Gunicorn and HTTP libraries log URLs without knowing that they can hold credentials.
 _URL_SECRETS = re.compile(
@@ -36,7 +41,7 @@ log = logging.getLogger(__name__)
 
 class KeyValueFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        record.message = _mask_urls(record.getMessage())
+        record.message = _mask(record.getMessage(), record)
         record.asctime = self.formatTime(record, self.datefmt)
         line = self.formatMessage(record)
         line += "".join(f" {name}={_quote(str(value))}" for name, value in _fields(record).items())
@@ -52,13 +57,13 @@ class JsonFormatter(logging.Formatter):
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname,
             "logger": record.name,
-            "message": _mask_urls(record.getMessage()),
+            "message": _mask(record.getMessage(), record),
             "pid": record.process,
             **_fields(record),
         }
         for name in JSON_FIELDS:
             if value := getattr(record, name, None):
-                entry[name] = _mask_urls(str(value))
+                entry[name] = _mask(str(value), record)
         if traceback := _traceback(self, record):
             entry["traceback"] = traceback
         return json.dumps({name: _json_value(value) for name, value in entry.items()})
@@ -75,12 +80,28 @@ def _fields(record: logging.LogRecord) -> dict[str, Any]:
 
 def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     if record.exc_info and record.exc_info[0] is not None:
-        return _mask_urls(formatter.formatException(record.exc_info))
+        return _mask(formatter.formatException(record.exc_info), record)
     return ""
 
 
-def _mask_urls(text: str) -> str:
-    return _URL_SECRETS.sub(lambda found: f"{found[1] or found[2] or found[3]}...", text)
+def _mask(text: str, record: logging.LogRecord) -> str:
+    """Remove row values and the credentials in URLs from a part of a record."""
+    for error in _server_errors(record):
+        text = text.replace(str(error).strip(), resolve_name(MARK_ERROR)(error))
+    return _URL_SECRETS.sub(lambda found: f"{found[1] or found[2] or found[3]}...", hide(text))
+
+
+def _server_errors(record: logging.LogRecord) -> Iterator[Any]:
+    """Yield the PostgreSQL errors among a record's arguments, its exception and their causes."""
+    pending: list[Any] = [*(record.args or ()), *(record.exc_info or ())]
+    seen = []
+    while pending:
+        error = pending.pop()
+        if isinstance(error, BaseException) and error not in seen:
+            seen.append(error)
+            pending += [error.__cause__, error.__context__]
+            if hasattr(error, "diag") and error.diag.message_primary:
+                yield error
 
 
 def _quote(value: str) -> str:

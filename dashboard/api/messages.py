@@ -12,6 +12,7 @@ from django.http import HttpResponseBase, JsonResponse
 
 from dashboard.api_errors import API_PREFIX
 from dashboard.resources.field_names import as_fields
+from pgbr.util.private_text import hide
 from pgbr.util.references import Reference, render
 
 # The keys whose values are messages, at any depth of a response.
@@ -54,7 +55,7 @@ REQUESTS = {
 
 def in_api_terms(message: str) -> str:
     """Render a message's options as fields, and its commands as requests if the API has them."""
-    return render(message, lambda reference: _as_request(reference) or as_fields(reference))
+    return render(hide(message), lambda reference: _as_request(reference) or as_fields(reference))
 
 
 def with_api_messages(run: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:

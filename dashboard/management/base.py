@@ -147,7 +147,7 @@ class JobCommand(UserCommand):
 
         try:
             quiet = options["verbosity"] == 0
-            return follow_job(job_id, user, self.stderr, quiet=quiet, timeout=options["timeout"], check=check)
+            view = follow_job(job_id, user, self.stderr, quiet=quiet, timeout=options["timeout"], check=check)
         except WaitTimedOut as late:
             if options["json"] and late.view is not None:
                 self.print_json(late.view.as_dict())
@@ -162,6 +162,7 @@ class JobCommand(UserCommand):
                 f"`{command('job cancel')} {job_id}{account_options(options)}`."
             )
             raise SystemExit(EXIT_INTERRUPTED) from None
+        return view if options["json"] else listing.find_job(user, job_id, whole=True)
 
     def job_as_dict(self, view: JobView) -> dict[str, Any]:
         return view.as_dict()

@@ -8,15 +8,17 @@ from datetime import UTC, datetime
 from typing import Any
 
 from pgbr.logs import escape_controls
+from pgbr.util.private_text import reveal
 from pgbr.util.text import format_bytes, format_duration
 
 
 def printable(text: str) -> str:
     """Return `text` as one line with control characters escaped.
 
-    Untrusted names and error messages must not be able to control the terminal.
+    Untrusted names and error messages must not be able to control the terminal. Only a refusal of the user's
+    own request still has private parts, which are shown.
     """
-    return escape_controls(" ".join(text.split()))
+    return escape_controls(" ".join(reveal(text).split()))
 
 
 def format_json(value: Mapping[str, Any]) -> str:

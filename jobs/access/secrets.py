@@ -9,6 +9,7 @@ from django.conf import settings
 from django.db import models, transaction
 
 from jobs.models import (
+    BackupJob,
     CloneRepair,
     Database,
     DestructiveNotice,
@@ -16,12 +17,15 @@ from jobs.models import (
     NotificationTarget,
     QueuedJob,
     RepairChunk,
+    RestoreJob,
     SecondFactor,
     Storage,
     Upload,
 )
-from pgbr.crypto.fernet import Keyring
+from pgbr.crypto.fernet import CannotDecrypt, Keyring
 
+# Nobody can enter these again, and a job works without them. So a lost key must not block anything.
+JOB_DETAILS = ("sealed_details",)
 ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (Database, ("sealed_url", "sealed_client_key", "sealed_ssh_key")),
     (Storage, ("sealed_secret", "sealed_keys")),
@@ -33,6 +37,9 @@ ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (SecondFactor, ("sealed_secret", "sealed_recovery_codes")),
     (RepairChunk, ("sealed_data",)),
     (CloneRepair, ("sealed_key", "sealed_choices")),
+    (BackupJob, JOB_DETAILS),
+    (RestoreJob, JOB_DETAILS),
+    (MigrationJob, JOB_DETAILS),
 )
 
 
@@ -77,7 +84,11 @@ def _reencrypt(model: type[models.Model], columns: tuple[str, ...]) -> int:
     for row in rows.iterator(chunk_size=500):
         for column in columns:
             what = f"Column {column} of {model._meta.verbose_name} {row} ({row.pk})"
-            setattr(row, column, keyring().rotate(getattr(row, column), what))
+            try:
+                setattr(row, column, keyring().rotate(getattr(row, column), what))
+            except CannotDecrypt:
+                if columns != JOB_DETAILS:
+                    raise
         row.save(update_fields=columns)
         count += 1
     return count

@@ -30,6 +30,7 @@ ERASED = Q(trash_reason=ACCOUNT_DELETION_REASON) | Q(trash_reason__startswith=ER
 
 _DROPPED: dict[str, Any] = {
     "log": "",
+    "sealed_details": "",
     "warnings": [],
     "pinned": False,
     **dict.fromkeys(["manifest", "head_sha256", "progress", "expires_at", "trashed_at"]),

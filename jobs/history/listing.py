@@ -24,6 +24,7 @@ from jobs.models.history import HISTORY, UNEXPIRED, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.storage import CopyState
 from jobs.queue.history import without_history
+from jobs.runtime.private_details import show_details
 from jobs.runtime.summaries import JobSubject, format_problems, subject_of, warnings_of
 from pgbr.invocation import command
 from pgbr.storage.object_names import ENCRYPTED_SUFFIX
@@ -113,14 +114,19 @@ class JobView:
         } | {"id": str(self.id)}
 
 
-def find_job(user: User, job_id: UUID) -> JobView:
-    """Return the current state of a job. Raise `NotFound` unless it exists and the user may see it."""
+def find_job(user: User, job_id: UUID, *, whole: bool = False) -> JobView:
+    """Return the current state of a job. Raise `NotFound` unless it exists and the user may see it.
+
+    With `whole`, its error and warnings quote row values if the user may see them. That is never for JSON.
+    """
     # Query the queue first, so that a job that starts and ends between the two queries is found in the
     # history.
     queued = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=UNFINISHED_STATUSES)).first()
     for model in HISTORY.values():
         row = visible_to(user, model._base_manager.filter(id=job_id)).first()
         if row is not None:
+            if whole:
+                show_details(row, user)
             view = _from_history(row)
             if isinstance(row, BackupJob):
                 notes = standby_note(row.manifest), password_note(row.manifest)

@@ -220,6 +220,7 @@ def _delete_backups(user: User) -> None:
     # Backdate them past the trash period, so that locked objects are deleted as soon as their lock expires.
     since = Now() - timedelta(days=settings.TRASH_DAYS)
     emptied: dict[str, Any] = {"flags": {}, "log": "", "warnings": [], "pinned": False, "label": ""}
+    emptied["sealed_details"] = ""
     emptied |= dict.fromkeys(["error", "manifest", "progress", "alarm", "alarm_holds", "schedule_id", "slot"])
     for batch in deletion.id_batches(ids):
         BackupJob.objects.filter(id__in=batch).update(

@@ -97,6 +97,9 @@ class HistoryRow(Owned):
     log = models.TextField(default="", help_text="The start and end of the client tools' stderr.")
     warnings = models.JSONField(default=list)
     error = models.TextField(null=True)
+    sealed_details = models.TextField(
+        default="", db_default="", help_text="The row values that the error, warnings and log leave out."
+    )
     started_at = models.DateTimeField(null=True)
     completed_at = models.DateTimeField(null=True)
 

@@ -31,6 +31,7 @@ from jobs.models.history import HISTORY, Status
 from jobs.queue import history, notify, sql
 from jobs.queue.history import record_event
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job, to_job
+from pgbr.util.private_text import hide
 
 MAX_ERROR_LENGTH = 20_000  # characters
 RETRY_DELAYS = (30, 120, 600, 3600)  # seconds before the second, third and later attempts
@@ -149,7 +150,7 @@ def start(job: Job) -> None:
 def save_progress(job: Job, **values: Any) -> None:
     """Update fields of the job's history row and send a progress event."""
     with lock_claim(job):
-        HISTORY[job.queue].objects.filter(id=job.id).update(**values)
+        HISTORY[job.queue].objects.filter(id=job.id).update(**history.without_private_parts(values))
         notify.send_event("progress", job.id)
 
 
@@ -174,6 +175,7 @@ def fail(job: Job, error: str, *, warn: bool = True, transient: bool = False, **
     If `warn` is true and the job may have changed its target, a warning is appended to the error. If the
     failure of a backup is `transient`, its schedule may enqueue a re-run in the same transaction.
     """
+    error = hide(error)
     with lock_claim(job, Status.FAILED) as to_cancel:
         if job.attempts < job.max_attempts and not to_cancel:
             write_requeue(job, error, TimelineEvent.RETRY, delay=retry_delay(job.attempts), refund=0)
@@ -230,7 +232,7 @@ def write_requeue(
     `event`, if given, is recorded in the timeline. `refund` is subtracted from the job's attempts, and
     `stalled` is added to its count of heartbeat timeouts.
     """
-    reason = sanitize_text(reason[:MAX_ERROR_LENGTH])
+    reason = sanitize_text(hide(reason)[:MAX_ERROR_LENGTH])
     values = {"delay": delay, "refund": refund, "stalled": stalled, "reason": reason}
     execute(sql.REQUEUE, {"id": job.id, "claim_id": job.claim_id, **values})
     history.reset_to_pending(job)

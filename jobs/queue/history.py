@@ -17,10 +17,13 @@ from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Status, WritingRow
 from jobs.queue import sql
 from jobs.queue.job import QueueRow
+from pgbr.postgres.client.quoted_values import mark_tool_log
+from pgbr.util.private_text import hide
 
 TARGET_CHANGED_WARNING = (
     "Some or all of its changes to the target may have been committed. Inspect the target first."
 )
+WITH_MESSAGES = ("log", "warnings", "progress", "repair", "recovery", "source_writes")  # history columns
 
 
 def start(job: QueueRow) -> None:
@@ -71,10 +74,28 @@ def add_target_warning(job: QueueRow, reason: str) -> str:
 def to_columns(job: QueueRow, values: Mapping[str, Any]) -> dict[str, Any]:
     """Convert field names and values of the job's history model to column names and SQL values."""
     found = {}
-    for name, value in values.items():
+    for name, value in without_private_parts(values).items():
         field: Any = HISTORY[job.queue]._meta.get_field(name)
         found[str(field.column)] = field.get_db_prep_save(_sanitize_value(value), connection)
     return found
+
+
+def without_private_parts(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return values for a history row without the row values that their messages quote.
+
+    `jobs.runtime.private_details` keeps those for the users who may see them.
+    """
+    if "log" in values:
+        values = {**values, "log": mark_tool_log(values["log"])}
+    return {name: _hide_in(value) if name in WITH_MESSAGES else value for name, value in values.items()}
+
+
+def _hide_in(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _hide_in(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_hide_in(item) for item in value]
+    return hide(value) if isinstance(value, str) else value
 
 
 def _sanitize_value(value: Any) -> Any:

@@ -13,6 +13,7 @@ from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.error_messages import format_query_error
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed
 from pgbr.postgres.client.mask import mask_secrets
+from pgbr.postgres.client.quoted_values import mark_error, mark_primary
 from pgbr.postgres.client.server_errors import exception_chain
 from pgbr.postgres.client.transient import is_transient_query_error, is_transient_tool_log
 from pgbr.postgres.dumpfiles.archive import cancellation
@@ -71,10 +72,13 @@ def is_transient(failure: BaseException) -> bool:
 
 def first_line(error: Exception) -> str:
     """Return the first line of an error's message, without the server's DETAIL and HINT lines."""
+    if isinstance(error, psycopg.Error) and error.diag.message_primary:
+        return mark_primary(error.diag)
     return str(error).strip().partition("\n")[0]
 
 
 def masked_reason(error: Exception, secrets: tuple[str, ...]) -> str:
     """Return the message of a connection or query error for users, with `secrets` masked."""
-    sqlstate = error.sqlstate if isinstance(error, psycopg.Error) else None
-    return format_query_error(mask_secrets(str(error), secrets), sqlstate)
+    if isinstance(error, psycopg.Error):
+        return format_query_error(mask_secrets(mark_error(error), secrets), error.sqlstate)
+    return format_query_error(mask_secrets(str(error), secrets), None)

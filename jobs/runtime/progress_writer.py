@@ -41,7 +41,9 @@ class LogTail:
 
     def text(self) -> str:
         with self._lock:
-            return "\n".join(self._lines)
+            # `mark_tool_log` must know that the first line may be in the middle of a server's message.
+            omitted = ["… earlier lines omitted …"] if len(self._lines) == RECENT_LINES else []
+            return "\n".join([*omitted, *self._lines])
 
 
 class ProgressSource(Protocol):

@@ -15,9 +15,11 @@ from jobs.metadata.connections import is_outage, retry_on_outage
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.runtime.control import JobControl, Stop, Stopped
-from jobs.runtime.errors import is_transient
+from jobs.runtime.errors import first_line, is_transient
 from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, VerdictUnknown, processor_for
+from jobs.runtime.private_details import with_details
 from jobs.runtime.progress_state import blocking_message
+from pgbr.util.private_text import hide, shorten
 
 # How many times a worker that is shutting down tries to write a result during a database outage.
 SHUTDOWN_WRITE_ATTEMPTS = 5
@@ -67,18 +69,19 @@ class JobRun:
             log.info("requeued: %s", requeue, extra=self._end_fields("requeued"))
             return partial(finish.requeue, self.job, str(requeue), delay=requeue.delay)
         except JobFailed as failure:
-            log.warning("failed: %s", failure, extra=self._end_fields("failed", str(failure)))
+            public = hide(str(failure))
+            log.warning("failed: %s", public, extra=self._end_fields("failed", public))
             warn = not isinstance(failure, FailedAtTarget)
-            values = failure.values | {"transient": is_transient(failure)}
+            values = with_details(failure.values, str(failure)) | {"transient": is_transient(failure)}
             return partial(finish.fail, self.job, str(failure), warn=warn, **values)
         except Exception as error:
-            summary = f"{type(error).__name__}: {error}".splitlines()[0][:MAX_EXCEPTION_LENGTH]
+            summary = shorten(f"{type(error).__name__}: {first_line(error)}", MAX_EXCEPTION_LENGTH)
             message = (
                 f"Internal error in pgbr ({summary}). The worker's log has the details. Please report this "
                 "bug."
             )
             log.exception("failed with an internal error", extra=self._end_fields("failed", message))
-            return partial(finish.fail, self.job, message)
+            return partial(finish.fail, self.job, message, **with_details({}, message))
         log.info("completed", extra=self._end_fields("completed"))
         return None
 
@@ -88,7 +91,7 @@ class JobRun:
         processor = processor_for(self.job.queue, self.job.payload)
         with processor.work(self.job, self.control) as outcome:
             self._size = outcome.columns.get("size")
-            self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
+            self._write(partial(finish.complete, self.job, outcome.also, **with_details(outcome.columns)))
 
     def _end_fields(self, event: str, error: str | None = None) -> dict[str, Any]:
         """Return the log fields of a job's last line, with its duration in seconds and its size in bytes."""

@@ -14,6 +14,7 @@ from dashboard.management.text import format_time, printable
 from jobs.history import listing
 from jobs.models import TimelineLine
 from jobs.models.history import HISTORY
+from jobs.runtime.private_details import show_details
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
 from pgbr.util.text import iso_time
@@ -31,9 +32,12 @@ class Command(UserCommand):
 
     def handle(self, **options: Any) -> None:
         user = self.acting_user(options)
-        view = listing.find_job(user, resolve_id(user, options["id"]))
+        view = listing.find_job(user, resolve_id(user, options["id"]), whole=not options["json"])
         timeline = TimelineLine.objects.filter(job_id=view.id)
-        log = HISTORY[view.queue]._base_manager.filter(id=view.id).values_list("log", flat=True).first() or ""
+        row = HISTORY[view.queue]._base_manager.filter(id=view.id).first()
+        if row and not options["json"]:
+            show_details(row, user)
+        log = row.log if row else ""
         if options["json"]:
             events = [{"at": iso_time(one.at), "event": one.event, "detail": one.detail} for one in timeline]
             self.print_json(view.as_dict() | {"timeline": events, "log": log})

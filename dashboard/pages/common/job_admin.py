@@ -27,6 +27,7 @@ from jobs.history.rerun import rerun_job
 from jobs.models import HistoryRow, QueuedJob, TimelineLine
 from jobs.models.activity import TimelineEvent
 from jobs.models.queue import IN_QUEUE
+from jobs.runtime.private_details import show_details
 from jobs.services import visible_to
 
 CANCEL_EVENTS = (TimelineEvent.CANCEL_REQUESTED, TimelineEvent.CANCELLED)
@@ -137,6 +138,7 @@ class HistoryAdmin(LongListAdmin[Row]):
         return super().change_view(request, object_id, form_url, extra_context)
 
     def detail_context(self, request: HttpRequest, row: Row) -> dict[str, Any]:
+        show_details(row, current_user(request))
         job = QueuedJob.objects.filter(pk=row.pk).first()
         steps = timeline_steps(row.pk)
         unfinished = row.status in formats.UNFINISHED

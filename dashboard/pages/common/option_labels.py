@@ -16,6 +16,7 @@ from jobs.repair.engine.planning.policy import CHOICES
 from pgbr.postgres.dump.options import FIELDS
 from pgbr.postgres.options import Field
 from pgbr.postgres.restore.options import PRESET_LABELS, RESTORE_FIELDS
+from pgbr.util.private_text import reveal
 from pgbr.util.references import Option, Reference, render
 
 # Labels and choices of the restore and migration forms that are not in the option lists.
@@ -115,7 +116,8 @@ def with_labels(message: str | None, form: str = "") -> str:
             return _describe_for_recovery(reference, controls)
         return " and ".join(controls[option.name].describe(option) for option in reference.options)
 
-    return render(with_controls(str(message or "")), describe)
+    # Only an answer to the user's own request still has private parts. Stored messages have lost them.
+    return render(with_controls(reveal(str(message or ""))), describe)
 
 
 def _describe_for_recovery(reference: Reference, controls: Mapping[str, _Control]) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from django.conf import settings
 from django.db import models
 
-from jobs.access.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
+from jobs.access.secrets import ENCRYPTED_COLUMNS, JOB_DETAILS, decrypt, keyring, rows_with_secrets
 from jobs.health.doctor.finding import failed, ok
 from jobs.models import (
     Database,
@@ -52,6 +52,8 @@ def _try_secrets() -> tuple[int, list[str]]:
     """Return the number of secrets that can be decrypted, and descriptions of those that cannot."""
     readable, unreadable = 0, []
     for model, columns in ENCRYPTED_COLUMNS:
+        if columns == JOB_DETAILS:
+            continue
         name_column = ["name"] if model in (Database, Storage, Upload) else []
         rows = rows_with_secrets(model, columns).only("pk", *columns, *name_column)
         for row in rows.iterator(chunk_size=500):

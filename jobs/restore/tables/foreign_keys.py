@@ -12,6 +12,7 @@ from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.util.private_text import private
 
 SQL = sql.SQL
 COLUMNS = """ARRAY(SELECT a.attname::text FROM unnest(k.{}) WITH ORDINALITY AS u(number, place)
@@ -91,7 +92,7 @@ def require_no_new_orphans(
     )
     ((count, example),) = session.execute(query)
     if count:
-        detail = f"Key ({', '.join(key.columns)})={example} would no longer exist."
+        detail = f"Key ({', '.join(key.columns)})={private(example)} would no longer exist."
         raise conflict_error(qualified_name((key.schema, key.table)), key.name, detail)
 
 

@@ -18,6 +18,7 @@ from pgbr.postgres.dumpfiles.script.errors import ScriptFailed, format_server_er
 from pgbr.postgres.dumpfiles.script.grants import OptionalGrants
 from pgbr.postgres.dumpfiles.script.loader import ScriptLoader
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.util.private_text import private
 
 # Values pass through text, so their formats must be exact. Most are the settings that pg_dump uses.
 SETTINGS = """
@@ -100,7 +101,7 @@ def translate_server_errors() -> Iterator[None]:
             diagnostics = error.diag
             table = f"{diagnostics.schema_name}.{diagnostics.table_name}"
             raise foreign_keys.conflict_error(
-                table, diagnostics.constraint_name or "", diagnostics.message_detail or ""
+                table, diagnostics.constraint_name or "", private(diagnostics.message_detail or "")
             ) from raised
         if isinstance(error, psycopg.errors.LockNotAvailable | psycopg.errors.DeadlockDetected):
             raise LockTimeout(

@@ -7,8 +7,10 @@ import signal
 
 from pgbr.invocation import command
 from pgbr.postgres.client.errors import ConnectionFailed, LoginRefused
+from pgbr.postgres.client.quoted_values import mark_tool_log
 from pgbr.postgres.client.server_errors import SEVERITY, quoted_names
 from pgbr.postgres.client.transient import WRONG_ROLE, is_transient_login_error
+from pgbr.util.private_text import shorten
 
 GRANT_HINT = "Grant the role USAGE and SELECT, or membership in pg_read_all_data."
 LARGE_OBJECT_HINT = (
@@ -110,8 +112,7 @@ def find_hint(text: str) -> str:
 def with_hint(text: str, *, longest: int = 2_000) -> str:
     """Return the error text, truncated to `longest` characters, followed by any advice."""
     advice = find_hint(text)
-    if len(text) > longest:
-        text = f"{text[:longest]}…"
+    text = shorten(text, longest, "…")
     return f"{text.rstrip('.')}. {advice}" if advice else text
 
 
@@ -119,7 +120,7 @@ def format_query_error(text: str, sqlstate: str | None) -> str:
     """Format the error of a query on pgbr's own session as one line, with advice for its SQLSTATE."""
     if not sqlstate:
         return format_connection_error(text)
-    line = " ".join(text[:MAX_SEARCHED_CHARS].split())
+    line = " ".join(shorten(text, MAX_SEARCHED_CHARS).split())
     advice = SQLSTATE_HINTS.get(sqlstate)
     return f"{line.rstrip('.')}. {advice}" if advice else line
 
@@ -176,6 +177,7 @@ def format_tool_error(tool: str, returncode: int, log: str) -> str:
 
     A negative `returncode` is the signal that terminated the tool.
     """
+    log = mark_tool_log(log)
     errors = _error_lines(tool, log)
     if errors:
         return with_hint(" ".join(errors), longest=MAX_ERROR_CHARS)

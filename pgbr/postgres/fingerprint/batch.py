@@ -9,6 +9,7 @@ from typing import Any
 import psycopg
 
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.quoted_values import public_reason
 
 MAX_BATCH_QUERIES = 50
 MAX_BATCH_PAGES = 1000
@@ -46,7 +47,7 @@ def run_queries(
             if conn.closed:
                 raise
             if len(batch) == 1:
-                yield batch[0].name, error.diag.message_primary or str(error)
+                yield batch[0].name, public_reason(error)
             else:
                 for query in batch:
                     yield from run_queries(conn, [query], stop)

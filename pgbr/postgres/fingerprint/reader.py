@@ -17,6 +17,7 @@ from pgbr.postgres.client.connection.session import (
     read_only_transaction,
 )
 from pgbr.postgres.client.errors import QueryFailed
+from pgbr.postgres.client.quoted_values import public_reason
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.selected_objects import PATTERN_FIELDS, Condition
 from pgbr.postgres.dumpfiles.archive.inputs import never_stop
@@ -188,7 +189,7 @@ def _read_large_objects(conn: Session, level: str, stop: StopCheck, unread: Unre
         except psycopg.Error as error:
             if conn.closed:
                 raise
-            unread["the content of large objects"] = error.diag.message_primary or str(error)
+            unread["the content of large objects"] = public_reason(error)
     elif level == "full":
         unread["the content of large objects"] = OUT_OF_TIME
     found = _list_large_objects(conn, content=False)

@@ -18,6 +18,7 @@ import psycopg
 
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.client.errors import QueryFailed
+from pgbr.postgres.client.quoted_values import mark_error, public_reason
 from pgbr.postgres.dumpfiles.script.errors import ScriptError
 from pgbr.postgres.dumpfiles.script.policy import quote_ascii_identifier
 from pgbr.postgres.dumpfiles.script.session import RawSession
@@ -127,7 +128,8 @@ def compare_data(conn: Session, open_script: ScriptSource, check: Callable[[], N
         return DataComparison(unread={"the data": str(error)})
     except psycopg.Error as error:
         check()
-        raise QueryFailed(f"The restored rows could not be compared with the backup: {error}") from error
+        reason = mark_error(error)
+        raise QueryFailed(f"The restored rows could not be compared with the backup: {reason}") from error
 
 
 class _Comparer:
@@ -230,7 +232,7 @@ class _Comparer:
             self._check()
             if self._wire.lost:
                 raise
-            self._result.unread[label] = error.diag.message_primary or str(error)
+            self._result.unread[label] = public_reason(error)
             if self._wire.in_transaction:
                 self._wire.query(b"ROLLBACK")
 

@@ -74,9 +74,9 @@ BY_TEXT = (
     ),
     (r"is truncated", Cause.TRUNCATED),
     (r"partitioned tables cannot be unlogged", Cause.UNLOGGED_PARTITIONED),
+    (r"duplicate key value|violates unique constraint", Cause.DUPLICATE_KEY),  # Its key "already exists".
     (r'(?<!database) "[^"]*"[^"]* already exists|multiple primary keys', Cause.OBJECT_EXISTS),
     (r"other objects depend on it|DROP ?\.\.\. ?CASCADE", Cause.DEPENDENTS),
-    (r"duplicate key value|violates unique constraint", Cause.DUPLICATE_KEY),
     (r"could not create unique index", Cause.DUPLICATE_ROWS),
     (r"must be marked IMMUTABLE", Cause.NOT_IMMUTABLE),
     (r"violates foreign key constraint", Cause.FOREIGN_KEY),

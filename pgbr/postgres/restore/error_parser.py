@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
+from pgbr.postgres.client.quoted_values import has_public_details, mark_tool_line
 from pgbr.postgres.client.server_errors import ERROR_SEVERITY, SEVERITY, ErrorFacts
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.util.private_text import private, shorten
 
 # Parallel workers write "pg_restore:", the space, "error: " and the text separately, so they interleave.
 PREFIX = r"(?:pg_restore:| )*"
@@ -48,6 +50,7 @@ class RestoreErrors:
         self._max_errors = max_errors
         self._object = ""
         self._in_first = False
+        self._has_public_details = False  # of the latest error
         self._pending = 0  # errors whose text has not arrived yet
         self.count = 0
         self.first: list[str] = []
@@ -73,10 +76,12 @@ class RestoreErrors:
             self._begin(match[1])
         elif match := DETAIL.match(line):
             if self._in_first:
-                self._add(f" ({match[1].rstrip('.')})")
+                detail = match[1].rstrip(".")
+                self._add(f" ({detail if self._has_public_details else private(detail)})")
         elif self._pending and line.strip() and not PROGRESS.match(line):
             self._pending -= 1
-            self._begin(line.strip())
+            # Unless it starts like an error, it may be a further line of another worker's message.
+            self._begin(line.strip(), is_private=not SERVER_ERROR.match(line.strip()))
         if self.count == 1 and self.facts.message:
             self._collect_facts(line)
         self.complete &= bool(IGNORED.match(line)) or not line.strip()
@@ -88,7 +93,7 @@ class RestoreErrors:
         errors = "1 error" if self.count == 1 else f"{self.count:,} errors"
         return f"{errors}. First error: {self.first[0]}" if self.first else errors
 
-    def _begin(self, text: str) -> None:
+    def _begin(self, text: str, *, is_private: bool = False) -> None:
         self.complete = False
         if self.count and WORKER_LOST.match(text):  # a consequence of the earlier error
             self._in_first = False
@@ -104,7 +109,8 @@ class RestoreErrors:
         if self._in_first:
             prefix = f"{self._object}: " if self._object and SERVER_ERROR.match(text) else ""
             self.first.append("")
-            self._add(prefix + NOISE.sub("", text))
+            self._has_public_details = has_public_details(text)
+            self._add(prefix + NOISE.sub("", private(text) if is_private else mark_tool_line(text)))
 
     def _collect_facts(self, line: str) -> None:
         if line.startswith(COMMAND):
@@ -115,8 +121,7 @@ class RestoreErrors:
             self.facts = replace(self.facts, detail=line.removeprefix("DETAIL:").strip())
 
     def _add(self, text: str) -> None:
-        whole = self.first[-1] + text
-        self.first[-1] = whole if len(whole) <= MAX_ERROR_CHARS else f"{whole[:MAX_ERROR_CHARS]}…"
+        self.first[-1] = shorten(self.first[-1] + text, MAX_ERROR_CHARS, "…")
 
     def _entry_name(self, dump_id: int, words: str) -> str:
         """Return an entry's display name. `words` is pg_restore's unquoted "kind name owner"."""

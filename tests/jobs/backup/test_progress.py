@@ -38,7 +38,8 @@ def test_log_tail_keeps_only_the_most_recent_lines() -> None:
     for number in range(RECENT_LINES + 5):
         heard.add(f"line {number}")
     lines = heard.text().splitlines()
-    assert (len(lines), lines[0]) == (RECENT_LINES, "line 5")
+    assert lines[:2] == ["… earlier lines omitted …", "line 5"]
+    assert len(lines[1:]) == RECENT_LINES
 
 
 def test_progress_follows_the_rows_of_a_table_that_compresses_very_well(backups, make_source, monkeypatch):

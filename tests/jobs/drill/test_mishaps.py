@@ -7,6 +7,7 @@ import pytest
 from jobs.drill.enqueue import enqueue_drill
 from jobs.drill.failures import is_backup_at_fault
 from jobs.models import BackupJob
+from jobs.runtime.private_details import show_details
 from pgbr.postgres.client.errors import ToolFailed
 from tests.jobs.backup.conftest import MakeSource
 from tests.jobs.drill.conftest import Drills
@@ -45,6 +46,7 @@ def test_drill_blames_the_backup_for_bad_rows_but_not_for_server_failures(
     row = restores.finish(enqueue_drill(backup, by=restores.backups.user, at=at))
     backup.refresh_from_db()
     assert (row.status, backup.proof) == ("failed", proof), row.error
+    show_details(row, row.user)
     assert words in (row.error or "")
     assert ("does not match the source" in (row.error or "")) == (proof == "failed")
 

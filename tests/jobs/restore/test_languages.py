@@ -57,7 +57,7 @@ def test_failed_backup_on_a_german_server_names_the_missing_privilege(
     source = cli.target(ORDERS, german)
     source.execute("CREATE TABLE secret (n int)")
     error = cli.restores.backups.of(source.registration, {}).error or ""
-    assert "keine Berechtigung" in error
+    assert "FEHLER: [hidden]" in error
     assert "lacks SELECT on table public.secret. Grant the role" in error
     assert "holds a lock" not in error
 

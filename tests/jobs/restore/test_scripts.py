@@ -147,7 +147,7 @@ def test_restore_without_exit_on_error_runs_to_the_end_and_fails_listing_the_err
         b"CREATE TABLE a (n int); CREATE TABLE a (); SELECT x; CREATE TABLE b ();"
     )
     row = failing.take(upload, "new", {"exit_on_error": False}, "2 statements failed", '"a" already exists')
-    assert "SELECT x" in " ".join(row.warnings)
+    assert 'column "x" does not exist' in " ".join(row.warnings)
 
 
 @pytest.mark.parametrize(

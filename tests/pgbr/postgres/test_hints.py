@@ -5,6 +5,7 @@ import pytest
 from pgbr.postgres.client.error_messages import format_connection_error, format_tool_error
 from pgbr.postgres.client.mask import mask_secrets
 from pgbr.postgres.client.programs.process import BoundedLog
+from pgbr.util.private_text import reveal
 
 ONE_FAILURE_IN_TWO_LINES = """pg_dump: reading schemas
 pg_dump: error: query failed: ERROR:  permission denied for table t
@@ -50,7 +51,7 @@ MIXED_UP = "pg_dump:pg_dump: reading indexes\n error: a worker process died unex
 def test_client_tool_failure_is_summarized_in_one_message_with_a_hint(
     tool: str, returncode: int, log: str, message: str
 ) -> None:
-    assert format_tool_error(tool, returncode, log) == message
+    assert reveal(format_tool_error(tool, returncode, log)) == message
 
 
 def test_pg_dump_error_with_thousands_of_table_names_is_shortened() -> None:

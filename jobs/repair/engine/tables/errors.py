@@ -1,4 +1,4 @@
-"""Reporting a server's errors without the row values that they may quote."""
+"""Reporting a server's errors, with the row values that they may quote marked as private."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from psycopg import errors
 from jobs.restore.tables.transaction import LockTimeout
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.quoted_values import NAMING_CLASSES, mark_error
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 
-# In these SQLSTATE classes, the first line of a message names only objects. Details often have values.
-NAMING_CLASSES = ("08", "0A", "23", "25", "2B", "3F", "40", "42", "53", "54", "55", "57", "58")
 LOCK_ERRORS = (errors.LockNotAvailable, errors.DeadlockDetected)
 NAME_ERRORS = (errors.UndefinedFunction, errors.UndefinedTable, errors.UndefinedObject)
 ROLE_ADVICE = (
@@ -33,16 +32,15 @@ class NameNotFound(JobFailed):
 
 
 def error_without_values(error: psycopg.Error) -> str:
-    if error.sqlstate is None:
+    """Return the server's reason. It includes the detail if that can tell which row failed."""
+    if error.sqlstate is None or error.sqlstate.startswith(NAMING_CLASSES):
         return first_line(error).rstrip(".")
-    if error.sqlstate.startswith(NAMING_CLASSES):
-        return (error.diag.message_primary or "").rstrip(".")
-    return f"{type(error).__name__} (SQLSTATE {error.sqlstate}). The server's log has the details"
+    return mark_error(error, context=False).rstrip(".")
 
 
 @contextmanager
 def without_values(doing: str = "") -> Iterator[None]:
-    """Turn a server's error into a `JobFailed` that has no row values. `doing` starts its message."""
+    """Turn a server's error into a `JobFailed` whose row values are marked. `doing` starts its message."""
     try:
         yield
     except (psycopg.Error, ScriptFailed) as raised:

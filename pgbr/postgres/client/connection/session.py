@@ -14,6 +14,7 @@ from psycopg.rows import RowFactory, tuple_row
 from pgbr.postgres.client.connection.settings import FORMATS, LOCAL_START, set_statements
 from pgbr.postgres.client.error_messages import GRANT_HINT, format_query_error
 from pgbr.postgres.client.errors import QueryFailed
+from pgbr.postgres.client.quoted_values import mark_error
 
 Session = psycopg.Connection[Any]
 STATEMENT_SECONDS = 60
@@ -135,7 +136,7 @@ def _as_query_failure(conn: Session) -> Iterator[None]:
     try:
         yield
     except psycopg.Error as error:
-        message = format_query_error(str(error), error.sqlstate)
+        message = format_query_error(mark_error(error), error.sqlstate)
         if isinstance(error, psycopg.errors.InsufficientPrivilege):
             message = f"{message.rstrip('.')}. {GRANT_HINT}"
         raise QueryFailed(f'A query on database "{conn.info.dbname}" failed: {message}') from error

@@ -8,13 +8,23 @@ from dataclasses import replace
 import psycopg
 
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.client.quoted_values import mark_error
 from pgbr.postgres.client.server_errors import ErrorFacts, ErrorText, facts_of
 from pgbr.postgres.dumpfiles.script.items import Statement
+from pgbr.util.private_text import private, shorten
 
 MAX_HEAD_CHARS = 120
 MAX_REASON_CHARS = 600
 # The meaning of a backslash in a literal depends on settings, so everything after one is hidden.
 _LITERAL = re.compile(r"'(?:[^'\\]|'')*(?:'|\\.*|$)|\$\w*\$.*")
+# A definition up to any value of a setting, or another statement up to its table.
+_PUBLIC_START = re.compile(
+    r"(?:ALTER|SET) .*?\w\.\w+\"? (?:TO|=) (?!')"
+    r"|(?:ALTER|ANALYZE|BEGIN|COMMENT|COMMIT|COPY|CREATE|DROP|END|GRANT|LOCK|REFRESH|RESET|REVOKE|SECURITY|SET"
+    r"|TRUNCATE|VACUUM)\b.*|(?:INSERT INTO|UPDATE|DELETE FROM) [^\s(]+ ?"
+    r"|(?:SELECT|CALL|DO|WITH) (?:[\w.]+\()?",
+    re.IGNORECASE,
+)
 # "COPY orders, line 3" in the server's language.
 _COPY_LINE = re.compile(r"^\S{0,64}COPY.{0,200}?[,、] ?[^\W\d]{1,20} ?(\d+)", re.MULTILINE)
 
@@ -64,23 +74,25 @@ def format_script_error(line: int, head: str, reason: str) -> str:
 def statement_head(text: bytes) -> str:
     """Return the start of a statement, in at most `MAX_HEAD_CHARS` characters.
 
-    Literals are hidden because they can be passwords.
+    Literals are hidden because they can be passwords. Numbers and bare words can be values too, so they are
+    marked as private, except in a definition.
     """
     words = " ".join(text[: 8 * MAX_HEAD_CHARS].decode("utf-8", "replace").split())
     words = _LITERAL.sub("'…'", words)
-    return words if len(words) <= MAX_HEAD_CHARS else f"{words[: MAX_HEAD_CHARS - 1]}…"
+    if len(words) > MAX_HEAD_CHARS:
+        words = f"{words[: MAX_HEAD_CHARS - 1]}…"
+    public = _PUBLIC_START.match(words)
+    end = public.end() if public else 0
+    return words[:end] + private(words[end:])
 
 
 def format_server_error(error: psycopg.Error) -> str:
     """Return the message from the server or libpq as one line. The server's is an `ErrorText`."""
     diag = error.diag
     if diag.message_primary is None:
-        return " ".join(str(error).split())[:MAX_REASON_CHARS]
-    parts = [f"{diag.severity_nonlocalized or diag.severity}: {diag.message_primary}"]
-    for name, text in (("DETAIL", diag.message_detail), ("HINT", diag.message_hint)):
-        if text:
-            parts.append(f"{name}: {text}")
-    return ErrorText(" ".join(" ".join(parts).split())[:MAX_REASON_CHARS], ErrorFacts.from_error(error))
+        return shorten(" ".join(mark_error(error).split()), MAX_REASON_CHARS)
+    text = f"{diag.severity_nonlocalized or diag.severity}: {mark_error(error, context=False)}"
+    return ErrorText(shorten(text, MAX_REASON_CHARS), ErrorFacts.from_error(error))
 
 
 def error_line(error: psycopg.Error, item: Statement, data_line: int) -> int:

@@ -11,6 +11,7 @@ from typing import Any
 
 import psycopg
 
+from pgbr.postgres.client.quoted_values import mark_primary
 from pgbr.postgres.client.server_errors import ErrorText, facts_of
 from pgbr.postgres.dumpfiles.script import reconnect
 from pgbr.postgres.dumpfiles.script.cleanup import MISSING, Cleanup, drops_one_object
@@ -308,7 +309,7 @@ class ScriptLoader:
             self._start(item)
             with self._handle_errors():
                 if error := self._try(text, UNDEFINED):
-                    self._warn(f"A setting of a role was not restored: {error.diag.message_primary}")
+                    self._warn(f"A setting of a role was not restored: {mark_primary(error.diag)}")
         elif tolerated:
             error = self._send_cleanup(item, text, tolerated)
             if error and self._skips:
@@ -466,7 +467,7 @@ class ScriptLoader:
             self._result.first.append(format_script_error(line, statement, reason))
 
     def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
-        self._warn(f"{notice.severity_nonlocalized or notice.severity}: {notice.message_primary}")
+        self._warn(f"{notice.severity_nonlocalized or notice.severity}: {mark_primary(notice)}")
 
     def _warn(self, text: str) -> None:
         if len(self._result.notices) < MAX_MESSAGES:

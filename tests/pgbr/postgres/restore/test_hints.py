@@ -143,7 +143,7 @@ def test_pg_restore_errors_are_parsed_in_any_server_message_language(severity: s
             "pg_restore: error: a worker process died unexpectedly",
         ]
     )
-    assert (errors.count, errors.first) == (1, [f"POLICY t p: {message}"])
+    assert (errors.count, errors.first) == (1, [f"POLICY t p: ⦃{message}⦄"])
     assert (quoted_names(errors.facts.message), errors.facts.statement[:13]) == (["web"], "CREATE POLICY")
     refused = f"pg_restore: error: could not commit database transaction: {severity}:  {message}"
     assert parse_restore_errors([refused]).rolled_back

@@ -9,6 +9,7 @@ from pgbr.postgres.dumpfiles.archive.contents import inspect_dump
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.restore.error_parser import MAX_ERRORS_SHOWN, RestoreErrors
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.util.private_text import reveal
 from tests.pgbr.postgres.conftest import MakePlace, Place
 from tests.pgbr.postgres.restore.logs import parse_restore_errors
 
@@ -68,7 +69,7 @@ def test_pg_restore_errors_with_continue_on_error_are_counted_and_name_their_obj
     ]
     assert errors.first[2] == (
         'TABLE DATA public.Two words: COPY failed for table "Two words": duplicate key value violates unique '
-        'constraint "Two words_pkey" (Key (id)=(1) already exists)'
+        'constraint "Two words_pkey" (SQLSTATE 23505) (⦃Key (id)=(1) already exists⦄)'
     )
     assert errors.summary().startswith("6 errors. First error: TABLE public.Two words: ")
 
@@ -92,7 +93,7 @@ def test_each_error_of_a_parallel_pg_restore_is_counted_once(full: tuple[Place, 
 def test_interleaved_errors_from_two_pg_restore_workers_count_as_two(mixed: str) -> None:
     errors = parse_restore_errors(mixed + "DETAIL:  Key (id)=(1) already exists.\n" + IGNORED)
     assert (errors.complete, errors.count) == (True, 2)
-    assert [each.rpartition("COPY")[2] for each in errors.first] == [
+    assert [reveal(each).rpartition("COPY")[2] for each in errors.first] == [
         " failed: one", " failed: two (Key (id)=(1) already exists)",
     ]  # fmt: skip
 
@@ -135,8 +136,8 @@ def test_errors_are_parsed_from_interleaved_lines_of_parallel_pg_restore_workers
         ]
     )  # fmt: skip
     assert errors.first == [
-        'TABLE DATA kinds: COPY failed for table "kinds": value too long',
-        "TABLE DATA kinds: no such thing",
+        'TABLE DATA kinds: COPY failed for table "kinds": ⦃value too long⦄',
+        "TABLE DATA kinds: ⦃no such thing⦄",
     ]
 
 

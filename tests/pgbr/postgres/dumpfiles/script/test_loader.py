@@ -59,7 +59,7 @@ def test_first_script_error_gives_line_statement_and_reason_and_rolls_back(targe
 
 
 def test_error_in_a_multiline_statement_reports_the_line_of_the_error(target: Target) -> None:
-    with pytest.raises(ScriptFailed, match=r'line 4: SELECT 1, 2, FROM nothing: ERROR: syntax .* "FROM"'):
+    with pytest.raises(ScriptFailed, match=r'line 4: SELECT ⦃1, 2, FROM nothing⦄: ERROR: syntax .*"FROM"'):
         target.load("\nSELECT 1,\n 2,\nFROM nothing;\n")
 
 
@@ -69,9 +69,9 @@ def test_script_error_points_out_a_no_break_space_in_the_statement(target: Targe
 
 
 def test_invalid_copy_row_is_reported_with_its_line_in_the_script(target: Target) -> None:
-    with pytest.raises(ScriptFailed, match=r'line 5: COPY t FROM stdin: ERROR: invalid input .* "x"'):
+    with pytest.raises(ScriptFailed, match=r'line 5: COPY t FROM stdin: ERROR: invalid input .* ⦃"x"'):
         target.load(f"{TABLE}COPY t FROM stdin;\n1\n2\nx\n4\n\\.\n")
-    with pytest.raises(ScriptFailed, match=r"line 4: COPY t FROM stdin: ERROR: duplicate key .* DETAIL: Key"):
+    with pytest.raises(ScriptFailed, match=r"line 4: COPY t FROM stdin: ERROR: duplicate .* DETAIL: ⦃Key"):
         target.load(f"{TABLE}COPY t FROM stdin;\n1\n1\n\\.\n")
 
 
@@ -90,7 +90,7 @@ def test_script_loader_counts_all_errors_but_keeps_only_the_first_20(target: Tar
     done = target.load("SELECT nothing;\n" * 50, **ACCEPTING)
     assert done.errors == 50
     assert len(done.first) == 20
-    assert done.first[-1].startswith("line 20: SELECT nothing: ERROR: column")
+    assert done.first[-1].startswith("line 20: SELECT ⦃nothing⦄: ERROR: column")
 
 
 @pytest.mark.parametrize("single", [True, False])
@@ -99,7 +99,7 @@ def test_error_in_batched_inserts_is_reported_and_handled_as_if_they_ran_singly(
 ) -> None:
     rows = [f"INSERT INTO t VALUES ({n});\n" for n in range(1000)]
     rows[800] = "INSERT INTO t VALUES ('x;y');\n"
-    with pytest.raises(ScriptFailed, match=r"^line 802: INSERT INTO t VALUES \('…'\): ERROR: invalid input"):
+    with pytest.raises(ScriptFailed, match=r"^line 802: INSERT INTO t ⦃VALUES \('…'\)⦄: ERROR: invalid in"):
         target.load(TABLE + "".join(rows), single_transaction=single)
     if single:
         assert target.ask("SELECT to_regclass('t')") is None
@@ -144,7 +144,7 @@ def test_cancelling_a_script_interrupts_a_long_statement_and_rolls_back(target: 
                 f"{TABLE}SELECT pg_sleep(60);\n",
                 connection=session,
                 on_progress=lambda _line, words: told.append(words),
-                stop=lambda: "SELECT pg_sleep(60)" in told,
+                stop=lambda: "SELECT pg_sleep(⦃60)⦄" in told,
             )
         assert session.execute("SELECT to_regclass('t')").fetchone() == (None,)
     assert time.monotonic() - begun < 20
