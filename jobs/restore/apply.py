@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import psycopg
@@ -32,6 +33,7 @@ from jobs.restore.target_server.destination import (
 )
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.schemas import create_schemas
+from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.restore.target_server.verification import missing_relations
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import as_job_failure, first_line
@@ -68,6 +70,8 @@ def apply_restore(
     lock, control = loader.lock, loader.control
     losses = LossReport(lock)
     load_into = losses.with_snapshots(load_into, loader)
+    if loader.flags.advance_sequences and spec.mode == "existing":
+        load_into = partial(_load_and_advance, load_into, loader, row)
     access = AccessCheck(loader, spec, source or SourceAccess())
     lock.session_group.begin_writing()
     drop_leftovers(lock, job.id)
@@ -107,6 +111,20 @@ def apply_restore(
             save_history(job, control, touched_at=None)
         raise
     yield losses.add_warnings(Outcome(columns | _result_columns(loader)))
+
+
+def _load_and_advance(
+    load_into: LoadFunction, loader: ArchiveLoader, row: WritingRow, destination: Destination
+) -> None:
+    """Load into the live database, and return its sequences to the positions that they had reached."""
+    if was_target_touched(row):
+        loader.warnings.append("IDs may be issued again, if the interrupted attempt set the sequences back.")
+    sequences = SequenceHandover(loader.lock, advances=True)
+    try:
+        with sequences.around_load():
+            load_into(destination)
+    finally:
+        loader.warnings += sequences.warnings
 
 
 @contextmanager

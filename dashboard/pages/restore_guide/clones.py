@@ -18,7 +18,6 @@ from dashboard.pages.common.views import USER_ERRORS, render_site_page
 from dashboard.pages.databases.forms import EXAMPLE_URL
 from dashboard.pages.pitr.time_form import OptionalKeyForm
 from dashboard.pages.pitr.views import form_page
-from dashboard.pages.repair.forms import BOOKKEEPING
 from jobs.access.roles import visible_to
 from jobs.errors import InvalidValue, NotFound
 from jobs.history.listing import find_job
@@ -97,7 +96,6 @@ def clones_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
                 is_order_confirmed=values["confirm_order"],
                 keys=values["private_key"],
                 ca_certificate=values["ca_certificate"],
-                choices={BOOKKEEPING: True},
                 by=by,
             )
             return redirect(f"{request.path}?request={start_dumps(order, by=by).id}")

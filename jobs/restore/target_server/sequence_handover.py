@@ -4,6 +4,8 @@ The positions must be read after the application's last nextval(), and set befor
 RENAME provides that moment: it locks out new connections, and then waits up to five seconds for the existing
 ones to end. pgbr stays connected until it is the last client, reads the positions, and leaves. The lock ends
 with the swap's transaction, so a worker that dies leaves nothing behind that keeps the application out.
+
+A load into the live database has no such moment. Its positions are read before the load and set after it.
 """
 
 from __future__ import annotations
@@ -12,9 +14,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 
+import psycopg
+
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.sequences import (
     Difference,
+    Sequences,
     advance_sequences,
     compare_sequences,
     read_sequences,
@@ -49,6 +54,29 @@ class SequenceHandover:
         self._lock = lock
         self._sessions: tuple[Session, Session] | None = None
         self._pids: set[int] = set()
+
+    @contextmanager
+    def around_load(self) -> Iterator[None]:
+        """Advance the sequences that the block, which loads into the target itself, has set back."""
+        with self._lock.open_session(self._lock.name) as session:
+            before = read_sequences(session)
+        try:
+            yield
+        finally:  # A rollback does not undo setval(), so a failed load needs this too.
+            try:
+                self._advance_to(before)
+            except (PgToolsError, psycopg.Error) as error:
+                self._report_failure(error)
+
+    def _advance_to(self, before: Sequences) -> None:
+        with self._lock.open_session(self._lock.name) as session:
+            after = read_sequences(session)
+            changed = [key for key in before if key in after and after[key] != before[key]]
+            difference = compare_sequences(
+                {key: before[key] for key in changed}, {key: after[key] for key in changed}
+            )
+            advance_sequences(session, difference)
+        self._report(difference)
 
     def compare(self, incoming: str) -> list[str]:
         """Set and return `warnings` while the application is still running. This changes nothing."""
@@ -119,8 +147,10 @@ class SequenceHandover:
             names = join_names(difference.behind)
             self.warnings = [f"Sequences went back, so at least these IDs will be issued again: {names}."]
 
-    def _report_failure(self, error: PgToolsError) -> None:
-        self.warnings = [f"IDs may be issued again, because the sequences were not read: {first_line(error)}"]
+    def _report_failure(self, error: Exception) -> None:
+        self.warnings = [
+            f"IDs may be issued again, because the sequences were not compared: {first_line(error)}"
+        ]
 
 
 def _is_last_client(session: Session, renamer: int) -> bool:

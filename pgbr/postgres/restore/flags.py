@@ -158,13 +158,17 @@ class RestoreFlags(BaseFlags):
         clean = self.clean and mode == "existing"
         return replace(self, clean=clean, if_exists=clean)
 
+    def can_advance_sequences(self, mode: str) -> bool:
+        """Return whether `advance_sequences` applies, because the restore would set live sequences back."""
+        return mode == "replace" or (mode == "existing" and (self.clean or self.data_only))
+
     def for_new_job(self, mode: str) -> RestoreFlags:
         """Return a copy of these options as a new job stores them, with `advance_sequences` decided.
 
-        It is on unless it was turned off, and applies only to the mode "replace". The job stores the decision
-        because a worker treats a missing value as off, which is what it meant before version 2.0.
+        It is on wherever it applies, unless it was turned off. The job stores the decision because a worker
+        treats a missing value as off, which is what it meant before version 2.0.
         """
-        if mode != "replace":
+        if not self.can_advance_sequences(mode):
             return replace(self, advance_sequences=None)
         return replace(self, advance_sequences=self.advance_sequences is not False)
 

@@ -106,7 +106,7 @@ RESTORE_FIELDS: tuple[Field, ...] = (
     switch("skip_unavailable_owners", "Skip unavailable owners",
            "Keep the owners that the role can assign. The role owns the objects of the others.", "advanced"),
     switch("advance_sequences", "Advance sequences",
-           "When a database is replaced, continue each sequence after the IDs that it has already issued, so "
+           "When live data is replaced, continue each sequence after the IDs that it has already issued, so "
            "that none is issued twice. This leaves gaps in the numbers. Default: on.", "common"),
 )  # fmt: skip
 # Options of an in-place table restore.

@@ -227,15 +227,33 @@ def test_undo_of_a_database_that_refuses_connections_works_and_warns(cli):
     assert "IDs may be issued again" in row.warnings[-1]
 
 
-def test_restore_into_the_existing_database_names_the_ids_and_refuses_the_option(cli):
-    target, backup = prepare(cli)
-    clean = ("--mode=existing", "--clean")
+@pytest.mark.parametrize("options", [("--clean",), ("--clean", "--schema=public"), ("--data-only",)])
+@pytest.mark.parametrize("is_migration", [False, True])
+def test_load_into_the_existing_database_advances_its_sequences(cli, options, is_migration):
+    target, backup = prepare(cli, after="DELETE FROM users")
+    source = cli.target(USERS) if is_migration else backup
 
-    assert "(967 to 988)" in findings_text(cli.check(backup, target, *clean), "warn")
-    assert "--mode replace" in cli.refused(backup, target, *clean, ADVANCE)
-    cli.succeeds(backup, target, "--mode=replace", "--clean")
+    assert "sequence" not in findings_text(cli.check(source, target, "--mode=existing", *options), "warn")
+    assert "sequence" not in " ".join(cli.succeeds(source, target, "--mode=existing", *options))
+    assert ask(target, "SELECT max(id) FROM users") == 966
     assert ask(target) == 989
-    assert "advance" not in str(cli.succeeds(backup, target, *clean))
+
+
+def test_clean_restore_names_the_ids_if_the_user_turns_advancing_off(cli):
+    target, backup = prepare(cli)
+    options = "--mode=existing", "--clean", GO_BACK
+
+    assert "(967 to 988)" in findings_text(cli.check(backup, target, *options), "warn")
+    cli.succeeds(backup, target, *options)
+    assert ask(target) == 967
+
+
+def test_script_that_runs_in_the_existing_database_refuses_only_an_explicit_option(cli):
+    target, _ = prepare(cli)
+    script = cli.file(b"CREATE TABLE notes (id int);")
+
+    assert "--mode replace" in cli.refused(script, target, "--mode=existing", ADVANCE)
+    assert "advance" not in " ".join(cli.succeeds(script, target, "--mode=existing"))
 
 
 @pytest.mark.parametrize(
