@@ -44,9 +44,9 @@ from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.preflight.target_state import check_server
+from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target, refuse_unscrubbed
 from jobs.restore.tables import queries
 from jobs.restore.target_server.protection import protection_reason
-from jobs.restore.target_server.scrubbed_target import DataSource, check_scrubbed_target, refuse_unscrubbed
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
 from pgbr.invocation import command

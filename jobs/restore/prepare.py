@@ -31,8 +31,8 @@ from jobs.restore.preflight.run import (
 )
 from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
-from jobs.restore.refresh_flags import RefreshFlags
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
+from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.tables.triggers import check_repack
@@ -41,7 +41,6 @@ from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.properties import source_properties
 from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.role_creation import create_roles
-from jobs.restore.target_server.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.target_server.settings_plan import SettingsPlan, plan_settings
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -202,7 +201,7 @@ def run_preflight(
     else:
         found = [*roles.findings, *found]
     unscrubbed = []
-    if not isinstance(spec.flags, RefreshFlags):
+    if not spec.flags.may_enter_scrubbed_target:
         identifier = facts.system_identifier
         unscrubbed = check_scrubbed_target(conninfo, name, identifier, inside, scratch, read, spec.source)
     result.findings = sort_by_severity(

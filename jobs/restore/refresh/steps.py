@@ -16,7 +16,6 @@ from jobs.restore.refresh import derived, policies, publications, settings
 from jobs.restore.refresh.access import Notes, TargetAccess
 from jobs.restore.refresh.script import TARGET_SETTING, TEMPORARY_NAME_ADVICE, parse_script, script_warnings
 from jobs.restore.refresh.triggers import TriggerGuard
-from jobs.restore.refresh_flags import RefreshFlags
 from jobs.restore.target_server.create import owner_of
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
@@ -24,10 +23,12 @@ from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import Settings
-from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc
 from pgbr.postgres.dumpfiles.script.errors import error_line, statement_head
 from pgbr.postgres.dumpfiles.script.items import Statement
+from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import PRESETS
+from pgbr.postgres.restore.scope import OMITTED_KINDS
 from pgbr.util.text import format_names
 
 EXTENSIONS = "SELECT extname::text, pg_get_userbyid(extowner)::text FROM pg_extension WHERE oid >= 16384"
@@ -42,6 +43,17 @@ SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND NOT rolsuper AND rolnam
 # With row_security off, a policy that would hide rows from the SQL is an error instead.
 BEGIN_SCRIPT = "SELECT set_config('row_security', 'off', false), set_config('search_path', %s, false)"
 SET_SETTING = "SELECT set_config(%s, %s, false)"
+
+
+class RefreshFlags(RestoreFlags):
+    """Options that also leave out the source's credentials and statistics, and what the target decides."""
+
+    omitted_kinds = frozenset(
+        {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", *STATISTICS_DATA}
+        | {"DEFAULT ACL", "POLICY", *OMITTED_KINDS["no_publications"]}
+    )
+    names_missing_grantees = False  # Most objects get the target's grants. `TargetAccess` names the others.
+    may_enter_scrubbed_target = True
 
 
 # The refresh runs ANALYZE itself, and the next refresh drops the previous database.

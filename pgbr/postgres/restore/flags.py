@@ -32,6 +32,7 @@ class RestoreFlags(BaseFlags):
     _tool = "pg_restore"
     omitted_kinds: ClassVar[frozenset[str]] = frozenset()  # archive entries that a subclass never restores
     names_missing_grantees: ClassVar[bool] = True
+    may_enter_scrubbed_target: ClassVar[bool] = False
 
     missing_roles: str = "refuse"
     jobs: int = 0
