@@ -12,9 +12,11 @@ from dataclasses import dataclass
 COMMENT_OR_STRING = re.compile(r"--[^\n]*|/\*.*?\*/|('[^']*')", re.DOTALL)
 # These parts decide what happens, but store nothing.
 NOT_STORED = re.compile(
-    r"\b(?:els)?if\b[^;]*?\bthen\b|\breturn\s+(?:new|old|coalesce\(new, ?old\))\s*(?=;)|\braise\b[^;]*"
+    r"\b(?:if|elsif|when)\b[^;]*?\bthen\b|\breturn\s+(?:new|old|coalesce\(new, ?old\))\s*(?=;)"
+    r"|\b(?:raise|perform\s+pg_notify|execute\s+(?:format\()?'notify)\b[^;]*"
 )
 INSERTS = re.compile(r"\b(?:insert|merge)\s+into\b|\bexecute\b")
+REPLACES_ROWS = re.compile(r"\bdo\s+update\b|\bmerge\s+into\b|\bdelete\s+from\b")
 INSERTED_TABLE = re.compile(r"\b(?:insert|merge)\s+into\s+(?:\w+\.)?(\w+)(?![\w.%'])")
 ASSIGNMENT = re.compile(r"(?:^|;|\b(?:begin|then|else|loop))\s*new\.(\w+)\s*:?=([^;]*)")
 SELECT_INTO = re.compile(r"\binto\s+(?:strict\s+)?((?:new\.\w+[\s,]*)+)")
@@ -34,6 +36,10 @@ class Copy:
     table: str
     column: str
     expression: str
+
+    @property
+    def is_running_total(self) -> bool:
+        return re.search(rf"\b{self.column}\s*[-+](?!>)", self.expression) is not None
 
 
 def normalize(code: str) -> str:

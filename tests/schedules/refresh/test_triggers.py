@@ -97,6 +97,25 @@ UNSAFE = {
         "app.orders.recipient",
         "UPDATE app.orders SET recipient = NULL;",
     ),
+    "log of another table's values": (
+        trigger(
+            "AFTER INSERT",
+            "INSERT INTO app.log SELECT email FROM app.users WHERE id = NEW.user_id; RETURN NULL;",
+            table="orders",
+        ),
+        "app.log",
+        "TRUNCATE app.log;",
+    ),
+    "search table": (
+        "ALTER TABLE log ADD id int PRIMARY KEY;"
+        + trigger(
+            "AFTER INSERT OR UPDATE",
+            "INSERT INTO app.log VALUES (NEW.email, NEW.id) ON CONFLICT (id) DO UPDATE SET entry = NEW.email;"
+            "RETURN NULL;",
+        ),
+        "app.log",
+        "DELETE FROM app.log WHERE id = 2;\n-- reviewed: copier",
+    ),
     "unknown table": (
         trigger(
             "AFTER UPDATE", "EXECUTE format('INSERT INTO app.%I VALUES ($1)', 'log') USING OLD; RETURN NULL;"
@@ -159,17 +178,6 @@ def test_the_audit_of_a_partitioned_table_gets_nothing(site: Site, tmp_path) -> 
     assert states(site, "staging") == states(site, "shop")
 
 
-def test_a_copy_that_a_trigger_updates_follows_the_scrub(site: Site, tmp_path) -> None:
-    body = "UPDATE app.orders SET recipient = NEW.email WHERE user_id = NEW.id; RETURN NULL;"
-    create(site, trigger("AFTER UPDATE", body))
-    site.sql("UPDATE app.users SET edits = 1", "shop")
-    site.edit(refresh_sql=UPDATE)
-
-    completed(site.refresh())
-
-    assert_scrubbed(site, tmp_path)
-
-
 @pytest.mark.parametrize("kind", UNSAFE)
 @pytest.mark.parametrize("script", [UPDATE, UPDATE + DELETE], ids=["update", "update and delete"])
 def test_a_trigger_that_leaves_real_values_fails_the_refresh(site: Site, tmp_path, kind, script) -> None:
@@ -186,6 +194,70 @@ def test_a_trigger_that_leaves_real_values_fails_the_refresh(site: Site, tmp_pat
     site.edit(refresh_sql=script + remedy)
     completed(site.refresh())
     assert_scrubbed(site, tmp_path)
+
+
+SEED = "INSERT INTO app.users (id, email, derived) VALUES (9, 'tester', 'TESTER');"
+WITH_AUTHOR = (
+    "NEW.recipient := NEW.user_id || (SELECT email FROM app.users WHERE id = NEW.user_id); RETURN NEW;"
+)
+
+
+@pytest.mark.parametrize(
+    ("definition", "script"),
+    [
+        (trigger("AFTER INSERT", LOG_NEW), f"{UPDATE} UPDATE app.log SET entry = entry || '.'"),
+        (trigger("BEFORE INSERT", DERIVE), UPDATE + SEED),
+        (trigger("BEFORE INSERT", DERIVE), UPDATE + DELETE + SEED),
+        (
+            trigger("BEFORE INSERT OR UPDATE", WITH_AUTHOR, table="orders"),
+            f"UPDATE app.orders SET user_id = 3 - user_id; {UPDATE}",
+        ),
+    ],
+    ids=["updated log", "added row", "replaced row", "derived too early"],
+)
+def test_other_changes_of_a_copy_do_not_hide_its_real_values(site: Site, definition, script) -> None:
+    create(site, definition)
+    site.edit(refresh_sql=script)
+
+    assert 'The trigger "copier"' in str(site.refresh().error)
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        trigger("BEFORE INSERT OR UPDATE OF email", "NEW.derived := coalesce(NEW.email, ''); RETURN NEW;"),
+        trigger(
+            "BEFORE UPDATE",
+            "NEW.updated_at = CASE WHEN NEW IS DISTINCT FROM OLD THEN now() ELSE OLD.updated_at END; "
+            "RETURN NEW;",
+        ),
+        trigger("BEFORE INSERT OR UPDATE", "NEW.derived := NEW.email IS NOT NULL; RETURN NEW;"),
+        trigger("AFTER UPDATE", "EXECUTE format('NOTIFY %I', TG_TABLE_NAME); RETURN OLD;"),
+        trigger("AFTER INSERT", "INSERT INTO app.log VALUES (NEW.id); RETURN NULL;"),
+        trigger(
+            "AFTER DELETE",
+            "UPDATE app.users SET edits = edits - length(OLD.email) WHERE id = 1; RETURN NULL;",
+            table="logins",
+        ),
+    ],
+    ids=["derived", "timestamp", "flag", "notification", "keys only", "total"],
+)
+def test_a_trigger_that_leaves_no_real_values_needs_no_review(site: Site, tmp_path, definition) -> None:
+    create(site, definition)
+    site.edit(refresh_sql=UPDATE + DELETE + SEED + "INSERT INTO app.users (id) VALUES (10)")
+
+    completed(site.refresh())
+
+    assert_scrubbed(site, tmp_path)
+
+
+def test_a_row_that_the_sql_inserts_fires_its_insert_trigger(site: Site) -> None:
+    create(site, trigger("AFTER INSERT", LOG_NEW))
+    site.edit(refresh_sql=SEED)
+
+    completed(site.refresh())
+
+    assert site.sql("SELECT count(*) FROM app.log") == [(3,)]
 
 
 def test_the_sql_cannot_switch_the_protection_off_by_accident(site: Site, tmp_path) -> None:
