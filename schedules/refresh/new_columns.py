@@ -16,6 +16,11 @@ from pgbr.util.text import join_names
 Columns = dict[str, list[str]]
 
 MAX_NAMED = 200
+COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
+CHANGED_TABLES = re.compile(
+    r"\b(?:update|truncate|delete\s+from|(?:alter|drop)\s+table)\b(.*?)(?:\b(?:set|where|using)\b|$)",
+    re.DOTALL | re.IGNORECASE,
+)
 # SQL on a parent table also reaches the columns that its partitions and children inherit.
 COLUMNS = """
 SELECT format('%I.%I', nspname, relname), array_agg(quote_ident(attname) ORDER BY attnum)
@@ -52,20 +57,20 @@ class ColumnRecord:
                 names.append(f"table {table}")
         return (
             f"New in the source since the refresh SQL was saved: {join_names(names, MAX_NAMED)}. Their "
-            "values may not be scrubbed. Scrub each of them in the SQL, or name it in a comment there."
+            "values may not be scrubbed. Scrub each of them in the SQL, or name it with its table in a "
+            "comment there."
         )
 
     def _named_by_change(self, sql: str, new: Columns) -> Columns:
-        def is_added(name: str) -> bool:
-            return _count_mentions(sql, name) > _count_mentions(self.sql, name)
-
         named = {}
         for table, columns in new.items():
             table_name = table.partition(".")[2]
-            if table not in self.known and is_added(table_name):
+            before = _parts_about(self.sql, table_name)
+            after = _parts_about(sql, table_name)
+            if table in self.known:
+                named[table] = [name for name in columns if _is_added(name, before, after)]
+            elif _is_added(table_name, before, after):
                 named[table] = columns
-            elif table in self.known and _count_mentions(sql, table_name):
-                named[table] = [column for column in columns if is_added(column)]
         return named
 
 
@@ -88,6 +93,19 @@ def difference(first: Columns, second: Columns) -> Columns:
         if others:
             result[table] = others
     return result
+
+
+def _parts_about(sql: str, table: str) -> str:
+    """Return the comments that name a table, and the statements that change it. Others may only read it."""
+    parts = [comment for comment in COMMENT.findall(sql) if _count_mentions(comment, table)]
+    for statement in COMMENT.sub(" ", sql).split(";"):
+        if any(_count_mentions(names, table) for names in CHANGED_TABLES.findall(statement)):
+            parts.append(statement)
+    return "\n".join(parts)
+
+
+def _is_added(name: str, before: str, after: str) -> bool:
+    return _count_mentions(after, name) > _count_mentions(before, name)
 
 
 def _count_mentions(sql: str, name: str) -> int:

@@ -175,27 +175,41 @@ def scrub_and_record(prepared: PreparedRestore, job: Job, schedule: Schedule, na
     assert scrub is not None  # noqa: S101  # Every refresh has this step.
     save_history(job, loader.control, scrubbed_oid=loader.lock.database_oid(name), scrubbed_at=None)
     loaded = read_columns(loader, name)
+    record = _last_record(loader, schedule, loaded)
+    if record and schedule.refresh_sql:  # If the SQL of a first refresh fails, later columns are still new.
+        _save_record(loader, schedule, record)
     scrub(name)
     ((now,),) = loader.lock.maintenance_session.execute(SERVER_TIME).fetchall()
     save_history(job, loader.control, scrubbed_at=now)
     if not schedule.refresh_sql:
         return
-    record = _last_record(loader, schedule, name, loaded).updated(schedule.refresh_sql, loaded)
-    stored, columns = Schedule.objects.filter(id=schedule.id), unreviewed_columns() | asdict(record)
-    loader.control.retry_on_outage(lambda: stored.update(refresh_columns=columns))
+    if record is None:
+        dropped_by_sql = difference(loaded, read_columns(loader, name))
+        known = union(read_columns(loader, loader.lock.name), dropped_by_sql)
+        record = ColumnRecord(schedule.refresh_sql, known)
+    record = record.updated(schedule.refresh_sql, loaded)
+    _save_record(loader, schedule, record)
     if record.new and schedule.refresh_strict:
         raise JobFailed(record.message)
     if record.new:
         loader.warnings.append(record.message)
 
 
-def _last_record(loader: ArchiveLoader, schedule: Schedule, name: str, loaded: Columns) -> ColumnRecord:
-    """Return the schedule's record. The first has the columns of an earlier refresh, or of this backup."""
+def _last_record(loader: ArchiveLoader, schedule: Schedule, loaded: Columns) -> ColumnRecord | None:
+    """Return the schedule's record, which at first has the columns of this backup.
+
+    Return None if earlier refreshes have left no record. The target then shows which columns they had.
+    """
     stored = schedule.refresh_columns or {}
     if "known" in stored:
         return ColumnRecord(stored["sql"], stored["known"], stored["new"])
     earlier = RestoreJob.objects.filter(mode=REFRESH, flags__schedule_id=str(schedule.id), status="completed")
-    if not loader.control.retry_on_outage(earlier.exists):
-        return ColumnRecord(schedule.refresh_sql, loaded)
-    dropped_by_sql = difference(loaded, read_columns(loader, name))
-    return ColumnRecord(schedule.refresh_sql, union(read_columns(loader, loader.lock.name), dropped_by_sql))
+    if loader.control.retry_on_outage(earlier.exists):
+        return None
+    return ColumnRecord(schedule.refresh_sql, loaded)
+
+
+def _save_record(loader: ArchiveLoader, schedule: Schedule, record: ColumnRecord) -> None:
+    columns = unreviewed_columns() | asdict(record)
+    stored = Schedule.objects.filter(id=schedule.id)
+    loader.control.retry_on_outage(lambda: stored.update(refresh_columns=columns))

@@ -27,6 +27,7 @@ def reset_source(site: Site) -> Iterator[None]:
 
 
 def test_they_are_named_until_the_sql_names_them(site: Site) -> None:
+    site.edit(refresh_strict=False)
     assert "SQL was saved" not in str(completed(site.refresh()).warnings)
     site.sql(PHONE + LEADS + PARTITION, "shop")
     named = 'saved: table crm."New leads" and column public.people.phone.'
@@ -43,8 +44,7 @@ def test_they_are_named_until_the_sql_names_them(site: Site) -> None:
     assert "SQL was saved" not in str(completed(site.refresh()).warnings)
 
 
-def test_a_schedule_can_fail_instead_and_a_change_accepts_only_what_its_author_knew(site: Site) -> None:
-    site.edit(refresh_strict=True)
+def test_they_fail_the_refresh_and_a_change_accepts_only_what_its_author_knew(site: Site) -> None:
     completed(site.refresh())
     script = f'{SCRUB}TRUNCATE crm."New leads";'
     site.edit(refresh_sql=script)
@@ -63,4 +63,22 @@ def test_a_schedule_without_a_record_is_compared_with_its_last_refresh(site: Sit
     completed(site.refresh())
     Schedule.objects.update(refresh_columns=None)
     site.sql(PHONE, "shop")
-    assert "saved: column public.people.phone." in str(completed(site.refresh()).warnings)
+    assert "saved: column public.people.phone." in str(site.refresh().error)
+
+
+def test_a_column_that_is_added_after_a_failed_first_refresh_is_new(site: Site) -> None:
+    site.edit(refresh_sql=f"{SCRUB}SELECT 1 / 0")
+    assert "division by zero" in str(site.refresh().error)
+    site.edit(refresh_sql=SCRUB)
+    site.sql(PHONE, "shop")
+
+    assert "saved: column public.people.phone." in str(site.refresh().error)
+
+
+def test_a_statement_that_only_reads_a_table_accepts_nothing_in_it(site: Site) -> None:
+    completed(site.refresh())
+    site.sql(PHONE + LEADS, "shop")
+    reads = 'EXISTS (SELECT phone FROM people, crm."New leads")'
+    site.edit(refresh_sql=f"{SCRUB}UPDATE crm.notes SET body = 'phone' WHERE {reads}")
+
+    assert 'saved: table crm."New leads" and column public.people.phone.' in str(site.refresh().error)

@@ -61,7 +61,7 @@ def test_a_table_that_needs_an_untrusted_extension_has_two_remedies(site: Site) 
         assert "empty database" not in error
         site.edit(flags={"exclude_tables": ["places"]})
         assert_refresh_scrubs(site)
-        site.edit(flags={}, refresh_target=site.register("staging", servers.SUPERUSER))
+        site.edit(flags={}, refresh_strict=False, refresh_target=site.register("staging", servers.SUPERUSER))
         assert_refresh_scrubs(site)
         assert site.sql("TABLE places", role=servers.APP) == []
     finally:

@@ -48,6 +48,8 @@ def test_api(nightly: Schedule) -> None:
 
 def test_configuration_file(apply: Apply, call: Call) -> None:
     User.objects.update(is_superuser=True)
-    apply(f"{NIGHTLY}refresh_strict = true")
+    apply(NIGHTLY)
     assert is_strict()
-    assert "refresh_strict = true" in call("export_config").out
+    apply(f"{NIGHTLY}refresh_strict = false")
+    assert not is_strict()
+    assert "refresh_strict = false" in call("export_config").out
