@@ -120,10 +120,10 @@ def decide_for_storage(
     return apply_policy(candidates, policies.for_storage(storage_id), at or timezone.now(), policies.zone)
 
 
-def displaced_by_extra_runs(schedule_id: UUID, storage_id: UUID, policies: StoragePolicies) -> set[UUID]:
-    """Return the backups in a storage that the policy kept until an extra run of the schedule added one.
+def kept_without_extra_runs(schedule_id: UUID, storage_id: UUID, policies: StoragePolicies) -> set[UUID]:
+    """Return the backups in a storage that the policy would keep if the latest extra runs had not happened.
 
-    People start extra runs after an accident, so the displaced backup may be the last good one. Runs from
+    People start extra runs after an accident, so a displaced backup may be the last good one. Runs from
     before the trash's period are ignored, because what they displaced would have left the trash by now.
     """
     now, policy = timezone.now(), policies.for_storage(storage_id)
@@ -131,14 +131,14 @@ def displaced_by_extra_runs(schedule_id: UUID, storage_id: UUID, policies: Stora
     if not extra_runs:
         return set()
     candidates = _candidates(candidate_copies(schedule_id).filter(storage_id=storage_id), policies)
-    displaced: set[UUID] = set()
+    kept: set[UUID] = set()
     for run in candidates:
         if run.id in extra_runs:
-            earlier = [each for each in candidates if each.taken_at < run.taken_at]
-            kept_before = apply_policy(earlier, policy, now, policies.zone).keep
-            expired_after = apply_policy([*earlier, run], policy, now, policies.zone).delete
-            displaced |= kept_before.keys() & expired_after
-    return displaced
+            others = [
+                each for each in candidates if each.id not in extra_runs or each.taken_at < run.taken_at
+            ]
+            kept.update(apply_policy(others, policy, now, policies.zone).keep)
+    return kept
 
 
 def _extra_runs(schedule_id: UUID, since: datetime) -> set[UUID]:

@@ -34,9 +34,9 @@ from schedules.prune.policies import StoragePolicies
 from schedules.prune.preview import (
     candidate_copies,
     decide_for_storage,
-    displaced_by_extra_runs,
     expired_copies,
     good_schedule_copies,
+    kept_without_extra_runs,
     needed_as_source,
     schedule_copies,
     storage_ids_with_copies,
@@ -123,13 +123,18 @@ def _mark_expired(schedule_id: UUID, storage_id: UUID) -> None:
     if row is None:
         return
     policies = StoragePolicies.of(row)
+    good = good_schedule_copies(row.id).filter(storage_id=storage_id)
+    postponed = good.exclude(delete_after=None)
+    if postponed.exists():  # The policy may need one again, as when it has since passed a drill.
+        kept = decide_for_storage(row.id, storage_id, policies, good).keep
+        postponed.filter(backup_id__in=kept).update(delete_after=None)
     decided = decide_for_storage(row.id, storage_id, policies)
     here = candidate_copies(row.id).filter(storage_id=storage_id)
     deletion.cancel_deletion(here.filter(next_attempt_at__isnull=False, backup_id__in=decided.keep))
     if not decided.delete:
         return
     expired = set(decided.delete) - needed_as_source(decided.delete)
-    displaced = expired & displaced_by_extra_runs(row.id, storage_id, policies)
+    displaced = expired & kept_without_extra_runs(row.id, storage_id, policies)
     here.filter(backup_id__in=displaced).update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
     deletion.mark_expired(row.id, storage_id, expired - displaced)
 

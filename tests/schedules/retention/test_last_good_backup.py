@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from jobs.catalog import trash
-from jobs.models import BackupCopy
+from jobs.models import BackupCopy, BackupJob
 from schedules import services
 from schedules.prune import task
 from schedules.retention import Policy
@@ -87,3 +87,33 @@ def test_last_backup_that_passed_a_drill_is_kept_when_later_ones_fail(database, 
     task.prune_schedule(schedule)
 
     assert objects(storage) == ids(tested, *failed)
+
+
+@pytest.mark.parametrize(
+    ("rules", "proof"), [({"keep_last": 2, "keep_daily": 7}, None), ({"keep_daily": 7}, "proven")]
+)
+def test_backup_that_another_rule_held_for_a_day_goes_through_the_trash(
+    database, backup, storage, rules, proof
+):
+    schedule = schedule_with(database, **rules)
+    good = backup(schedule, hours_into_day(2, 3), proof=proof)
+    backup(schedule, hours_into_day(2, 14), slot=None)
+    task.prune_schedule(schedule)
+
+    backup(schedule, hours_into_day(1, 3), proof=proof)
+    task.prune_schedule(schedule)
+
+    assert str(good.id) in objects(storage)
+
+
+def test_displaced_backup_stays_if_it_becomes_the_only_tested_one(database, backup, storage):
+    schedule = schedule_with(database, keep_daily=7)
+    good = backup(schedule, hours_into_day(1, 3))
+    backup(schedule, hours_into_day(1, 14), slot=None, proof="failed")
+    task.prune_schedule(schedule)
+
+    BackupJob.objects.filter(id=good.id).update(proof="proven")
+    later(days=8)
+    task.prune_schedule(schedule)
+
+    assert str(good.id) in objects(storage)

@@ -148,7 +148,7 @@ def test_expired_backups_are_kept_after_all_if_the_newer_ones_are_trashed_manual
     later(days=8)
     task.prune_due()
     assert pending_expiry() == set()
-    assert remaining() == {each.id for each in made[:3]}
+    assert remaining() == {each.id for each in made[:4]}
 
 
 def test_queued_restore_postpones_deleting_a_backup_expired_by_a_retention_change(
