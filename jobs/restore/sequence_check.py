@@ -63,12 +63,11 @@ def check_sequences(
         title = "Sequences will be advanced where possible, which leaves gaps in the numbers"
         yield Finding("ok", title, f"This concerns {format_names(names)}.")
     elif names:
-        option = "`--advance-sequences`" if flags.can_advance_sequences(mode) else "`--mode replace`"
         yield Finding(
             "warn",
             f"{pluralize(len(names), 'sequence')} {verb} go back and issue IDs again",
             f"This concerns {format_names(names)}. {HARM}",
-            f"To prevent this, use {option}, which leaves gaps in the numbers.",
+            "To prevent this, use `--advance-sequences`, which leaves gaps in the numbers.",
         )
 
 

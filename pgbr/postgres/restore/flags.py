@@ -160,8 +160,10 @@ class RestoreFlags(BaseFlags):
         return replace(self, clean=clean, if_exists=clean)
 
     def can_advance_sequences(self, mode: str) -> bool:
-        """Return whether `advance_sequences` applies, because the restore would set live sequences back."""
-        return mode == "replace" or (mode == "existing" and (self.clean or self.data_only))
+        """Return whether `advance_sequences` applies, because the restore could set live sequences back."""
+        if mode == "existing":  # A table restore in place advances its sequences itself.
+            return self.clean or self.data_only or not self.restores_tables_in_place
+        return mode == "replace"
 
     def for_new_job(self, mode: str) -> RestoreFlags:
         """Return a copy of these options as a new job stores them, with `advance_sequences` decided.

@@ -25,9 +25,6 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False, empty:
     problems = []
     if flags.create and mode in ("empty", "existing"):
         problems.append("`--create` does not apply to an existing database. Omit this option.")
-    advances = flags.can_advance_sequences(mode) or flags.restores_tables_in_place
-    if flags.advance_sequences and mode == "existing" and not advances:
-        problems.append("`--advance-sequences` needs `--mode replace`. Use that mode, or omit this option.")
     if not plain and mode != "existing" and not flags.restores_definitions:
         problems.append(
             f"`{option}` needs existing tables, but {NO_TABLES_REASONS[mode]}. Use `--mode existing`, or "

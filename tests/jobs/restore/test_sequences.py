@@ -248,12 +248,20 @@ def test_clean_restore_names_the_ids_if_the_user_turns_advancing_off(cli):
     assert ask(target) == 967
 
 
-def test_script_that_runs_in_the_existing_database_refuses_only_an_explicit_option(cli):
-    target, _ = prepare(cli)
-    script = cli.file(b"CREATE TABLE notes (id int);")
+@pytest.mark.parametrize(
+    ("dump", "options"),
+    [
+        ({"format": "plain", "clean": True, "if_exists": True}, ()),
+        ({"data_only": True}, ()),
+        ({}, ("--section=data",)),
+    ],
+)
+def test_any_other_load_into_the_existing_database_advances_its_sequences(cli, dump, options):
+    target, backup = prepare(cli, after="DELETE FROM users", **dump)
 
-    assert "--mode replace" in cli.refused(script, target, "--mode=existing", ADVANCE)
-    assert "advance" not in " ".join(cli.succeeds(script, target, "--mode=existing"))
+    cli.succeeds(backup, target, "--mode=existing", *options)
+
+    assert ask(target) == 989
 
 
 @pytest.mark.parametrize(
