@@ -49,6 +49,7 @@ from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import HandBack, JobFailed, Outcome, job_directory
 from jobs.runtime.payload import parse_uuid
 from pgbr.util.backoff import blocked_job_delay
+from pgbr.util.private_text import hide
 from pgbr.util.text import format_bytes, format_duration, format_names
 
 MAX_POINT_AGE = timedelta(minutes=15)  # An older point says nothing about current changes.
@@ -161,7 +162,7 @@ def _run_drill(
 
     def save() -> None:
         _save_result(job, server, proof, seconds, state)
-        PitrServer.objects.filter(id=server.id).update(rows_error=rows_error)
+        PitrServer.objects.filter(id=server.id).update(rows_error=rows_error and hide(rows_error))
 
     return Outcome(columns, save)
 

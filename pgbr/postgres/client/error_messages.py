@@ -25,7 +25,9 @@ RECOVERY_CONFLICT_HINT = (
     "the dump's duration, or dump from the primary. hot_standby_feedback = on prevents only the conflicts "
     "with VACUUM."
 )
-TLS_MODE_HINT = f"To change the TLS mode, run `{command('database edit NAME --sslmode MODE')}`."
+TLS_MODE_HINT = (
+    f"To change an added database's TLS mode, run `{command('database edit NAME --sslmode MODE')}`."
+)
 UNREACHABLE = "The server is unreachable."
 CLOSED_HINT = "The server closed the connection. Check its log."
 LOCK_HINT = "Another session holds a lock on a table. Try again later, or increase the lock wait timeout."
@@ -61,7 +63,7 @@ HINTS = (
     (r"server does not support SSL", f"Enable ssl on the server. {TLS_MODE_HINT}"),
     (
         r"certificate verify failed|self-signed|signature failure",
-        f"The server's certificate is not signed by the given CA. {TLS_MODE_HINT}",
+        f"The server's certificate is not signed by the given CA. Check the CA file. {TLS_MODE_HINT}",
     ),
     (
         r"does not match host name",

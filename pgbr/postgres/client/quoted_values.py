@@ -27,12 +27,6 @@ FUNCTION_SOURCES = ("pl_", "plperl", "plpy", "pltcl")
 SERVER_SEVERITIES = ("LOG", "FATAL", "PANIC")  # Such messages are about the server or the session.
 
 _NAME = r'"[^"]{0,200}"'
-_KIND = (
-    r"(?:relation|table|column|index|sequence|(?:materialized )?view|schema|database|tablespace|role|type"
-    r"|function|procedure|operator|constraint|(?:event )?trigger|policy|rule|extension|collation|language"
-    r"|publication|subscription|server|foreign-data wrapper|large object|access method|text search \w+)"
-)
-_OBJECT = rf"{_KIND} (?:{_NAME}|[\w$.]+(?:\([\w$., \[\]]*\))?)"
 _TYPE = r"type [a-z][\w ]*"
 # The public start of each English message about a row, and its SQLSTATE. The rest is private.
 ABOUT_ROWS = (
@@ -56,21 +50,19 @@ ABOUT_ROWS = (
     (r"division by zero", "22012"),
     (r"syntax error at (?:or near|end of input)", SYNTAX_ERROR),
 )
-# Whole English messages that name only objects, as do their details and hints.
+# English messages that name only objects, as do their details and hints, by their start or their end.
 ABOUT_OBJECTS = re.compile(
-    rf"(?:{_OBJECT}(?: (?:of|for|on) {_OBJECT})? (?:already exists|does not exist|is not available)"
-    r"(?: with same argument types|, skipping)?"
-    rf"|(?:permission denied for|must be (?:owner of|member of|able to SET ROLE)) (?:{_OBJECT}|{_NAME})"
-    rf"|(?:permission denied to|must be superuser to) [a-z -]+(?:{_NAME})?"
-    rf"|cannot drop {_OBJECT}(?: on {_OBJECT})? because other objects depend on it"
-    rf"|multiple primary keys for table {_NAME} are not allowed|functions in [a-z ]+ must be marked IMMUTABLE"
-    rf"|query would be affected by row-level security policy for table {_NAME}"
-    rf"|unrecognized configuration parameter {_NAME}|could not obtain lock on relation {_NAME}"
-    rf"|could not (?:access|extend|open|read|resize|write)[a-z\d. ]+ {_NAME}[\w ]*: [\w /]+"
-    r"|(?:canceling statement|terminating connection) due to [a-z -]+|deadlock detected"
-    r"|[\w ]{1,40} not supported (?:in|by) this build|unsupported XML feature"
-    r"|out of (?:shared )?memory|invalid page in block \d+ of relation \S+"
-    r"|missing chunk number \d+ for toast value \d+ in \w+)"
+    r"(?:permission denied (?:for|to)|must be (?:owner|member|able|superuser)|cannot (?:drop|execute)"
+    r"|could not (?:access|create locale|extend|load|obtain|open|read|resize|write)|operator (?:class|does)"
+    r"|(?:canceling statement|terminating connection) due to|deadlock detected|out of (?:shared )?memory"
+    r"|multiple primary keys|functions in index|query would be affected|unrecognized configuration"
+    r"|temporary file size|invalid (?:page in|memory alloc)|(?:missing|unexpected) chunk|compressed \w+ data"
+    r"|cache lookup|unsupported XML feature)\b.*"
+    r"|(?:relation|table|column|index|sequence|(?:materialized )?view|schema|database|tablespace|role|type"
+    r"|function|procedure|operator|constraint|(?:event )?trigger|policy|rule|extension|collation|language"
+    r"|publication|subscription|server|foreign-data wrapper|large object|access method|text search)"
+    r" .*(?:already exists|does not exist|is not available|must be installed in schema \S+)[a-z, ]*"
+    r"|[\w ]{1,40} not supported (?:in|by) this build"
 )
 # In a log, these start the lines that are not the continuation of a server's message.
 _OWN_LINE = re.compile(r"(?:pg_[a-z]+|psql|pgbr):|(?:LOG|FATAL|PANIC):  ")

@@ -29,6 +29,7 @@ from pgbr.postgres.servers.server_tools import ServerTools
 from pgbr.postgres.wal.lsn import history_name, parse_history, segment_name
 from pgbr.postgres.wal.replication import command_row, identify_system, physical
 from pgbr.util import disk
+from pgbr.util.private_text import reveal
 
 TOOL = "pg_receivewal"
 APPLICATION_NAME = "pgbr/wal"
@@ -225,7 +226,7 @@ class Spool:
             return WalRemoved("The server removed WAL before pgbr had stored it.")
         # Its last line only says that it has disconnected.
         log = process.log.removesuffix(f"{TOOL}: error: disconnected")
-        reason = format_tool_error(TOOL, process.returncode or 0, log)
+        reason = reveal(format_tool_error(TOOL, process.returncode or 0, log))  # Streaming quotes no rows.
         error = ReceiveFailed(f"WAL streaming from {self._conninfo.host_label} was interrupted: {reason}")
         note_lost_tunnel(self._folder, error)
         return error

@@ -92,3 +92,13 @@ def test_secret_is_recognized_by_its_form_within_any_text(secret):
 )
 def test_ordinary_value_is_not_masked(column, value):
     assert SecretMask().value("public.settings", column, value) == value
+
+
+@pytest.mark.parametrize("column", ["pass", "pw_hash", "passhash", "secret_data"])
+def test_secret_is_recognized_by_its_column(column):
+    assert SecretMask().value("public.users", column, "5f4dcc3b") == "[secret 1]"
+
+
+def test_only_a_long_key_of_a_session_is_a_secret():
+    assert SecretMask().value("public.chat_sessions", "session_id", "41") == "41"
+    assert SecretMask().value("public.sessions", "session_id", "0a" * 16) == "[secret 1]"

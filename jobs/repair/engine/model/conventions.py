@@ -66,7 +66,8 @@ TREE_SCOPES = ("tree_id", "root_id", "root", "tree_root")  # Django, Rails and D
 TITLES = ("title|subject|headline", "name", "user_?name|login|email|label|slug", ".*(title|name)")
 # The ends of the names of columns with secrets. `secret_values` also recognizes secrets by their form.
 SECRETS = (
-    "(password|passwd|passphrase|pwd|secret|token)(hash|digest|encrypted|ciphertext|key|value)?",  # many
+    "(password|passwd|passphrase|pwd|secret|token)(hash|digest|encrypted|ciphertext|key|value|data)?",  # many
+    "^pass|(pass|pw)_hash",  # Drupal, many
     "salt|user_pass|activation_key",  # Devise, WordPress
     "(reset|remember|activation)_digest",  # Rails
     "session_(key|data)",  # Django

@@ -34,6 +34,7 @@ LONG_WORD = re.compile(r"[A-Za-z0-9_-]{32,}")
 CHARACTER_RUN = re.compile(r"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
 MAX_RANDOM_RUN = 3  # characters, on average
 JSON_MEMBER = re.compile(r'"(\w+)": ?"((?:[^"\\]|\\.)+)')
+MIN_KEY_CHARS = 16
 NOT_SECRET = ("", "t", "f", "true", "false")  # as in has_password
 
 
@@ -52,6 +53,8 @@ class SecretMask:
     def value(self, table: str, column: str, value: Text) -> Text:
         if value is None or value in NOT_SECRET:
             return value
+        if len(value) < MIN_KEY_CHARS:
+            table = ""  # In a table of sessions or tokens, a short key is an ordinary ID.
         return self._placeholder(value) if holds_secret(table, column) else self.text(value)
 
     def values(self, table: str, values: Mapping[str, Text]) -> dict[str, Text]:

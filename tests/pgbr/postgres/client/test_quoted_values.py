@@ -68,6 +68,23 @@ def test_tool_log_keeps_only_the_lines_that_are_known_to_have_no_values():
 
 
 @pytest.mark.parametrize(
+    "message",
+    [
+        'operator class "public.gin_trgm_ops" does not exist for access method "gin"',
+        "operator does not exist: text public.% text",
+        "cannot execute CREATE TABLE in a read-only transaction",
+        'could not load library "/usr/lib/postgis-3.so": libgeos.so: cannot open shared object file',
+        "permission denied for foreign table order-items",
+        "compressed pglz data is corrupt",
+        'extension "pg_cron" must be installed in schema "pg_catalog"',
+    ],
+)
+def test_everyday_error_of_a_tool_stays_whole(message):
+    line = f"pg_restore: error: could not execute query: ERROR:  {message}"
+    assert mark_tool_log(line) == line
+
+
+@pytest.mark.parametrize(
     ("statement", "public"),
     [
         (b"INSERT INTO cards VALUES (4111111111111111)", "INSERT INTO cards [hidden]"),

@@ -123,8 +123,9 @@ def test_invalid_or_incomplete_connection_tls_settings_are_refused(
 
 def test_sslrootcert_system_requires_verify_full_and_uses_the_public_ca_bundle(tmp_path: Path) -> None:
     with pytest.raises(InvalidConninfo, match="sslrootcert=system needs sslmode=verify-full"):
-        Conninfo.parse("postgresql://u@h/d?sslrootcert=system")
-    conninfo = Conninfo.parse("postgresql://u@h/d?sslrootcert=system&sslmode=verify-full")
+        Conninfo.parse("postgresql://u@h/d?sslrootcert=system&sslmode=require")
+    conninfo = Conninfo.parse("postgresql://u@h/d?sslrootcert=system")
+    assert conninfo.options["sslmode"] == "verify-full"
     bundle = conninfo.environment(tmp_path, "pgbr/test")["PGSSLROOTCERT"]
     assert b"BEGIN CERTIFICATE" in Path(bundle).read_bytes()
 
