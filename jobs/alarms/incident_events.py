@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
-from uuid import uuid5
+from uuid import UUID, uuid5
 
 from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
@@ -69,7 +69,17 @@ def _event(server: PitrServer, incident: Incident, burst: Incident) -> Event:
     # A job that rewrites the same tables all the time causes one message an hour, until it is routine.
     thread = uuid5(server.pk, f"{database_oid} {title} {int(incident.time.timestamp()) // 3600}")
     # Without an owner, it goes only to superusers, who alone may know about point-in-time recovery.
-    return Event(uuid5(server.pk, incident.id), thread, EventKind.MASS_CHANGE, incident.time, None, message)
+    event_id = uuid5(server.pk, incident.id)
+    about = _subjects(server, incident)
+    return Event(event_id, thread, EventKind.MASS_CHANGE, incident.time, None, message, about)
+
+
+def _subjects(server: PitrServer, incident: Incident) -> frozenset[UUID]:
+    """Return the ids of the changed database's entries and schedules. If it has none, all channels hear."""
+    found = set()
+    for database in default_targets(server, incident.point.database_name):
+        found.update([database.pk, *database.schedules.values_list("pk", flat=True)])
+    return frozenset(found)
 
 
 def _describe_source(server: PitrServer, incident: Incident) -> str:

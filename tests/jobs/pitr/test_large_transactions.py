@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 from datetime import timedelta
 from urllib.parse import parse_qsl, urlsplit
+from uuid import uuid4
 
 import pytest
 from django.db.models.functions import Now
@@ -28,6 +29,7 @@ from tests.jobs.notifications.conftest import make_target as make_target
 from tests.jobs.notifications.conftest import sink as sink
 from tests.jobs.pitr import stored
 from tests.jobs.pitr.stored import day, lsn
+from tests.jobs.pitr.streaming import protect
 
 pytestmark = pytest.mark.django_db
 ACCIDENT = (TableCounts("public", "orders", deleted=1204), TableCounts("public", "order_items", deleted=3310))
@@ -175,6 +177,20 @@ def test_server_page_offers_no_revert_for_a_repair_or_for_what_it_reverted(serve
     assert len(links(client.get(path).content.decode(), "Revert")) == 1  # That job changed nothing.
     RestoreJob.objects.update(repair=repair, undone_at=day(24))
     assert len(links(client.get(path).content.decode(), "Revert")) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+def test_mass_change_is_not_sent_to_a_channel_for_another_database(shop, superuser, make_target, sink):
+    server = protect(shop, superuser)
+    for name, chosen in (("own", shop.pk), ("other", uuid4())):
+        make_target(name, user=superuser, kinds=["mass_change"], chosen=[chosen])
+    NotificationTarget.objects.update(since=timezone.now() - timedelta(hours=1))
+    save(server, replace(transaction(22, (replace(ACCIDENT[0], most=True),)), time=timezone.now()))
+    LargeTransaction.objects.update(streamed_at=Now())
+    deliver()
+
+    assert [each.path for each in sink.calls if json.loads(each.body)["type"] == "mass_change"] == ["/own"]
 
 
 @pytest.mark.django_db(transaction=True)
