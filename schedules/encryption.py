@@ -29,6 +29,13 @@ def recipients_of(schedule: Schedule) -> list[str]:
     return encryption_recipients(schedule, destinations(schedule, optional_default_storage()))
 
 
+def has_encrypted_dumps(database: Database) -> bool:
+    """Return whether the database's own storage or one of its schedules encrypts its backups."""
+    if database.storage and database.storage.seal_to:
+        return True
+    return any(map(recipients_of, database.schedules.all()))
+
+
 def schedules_writing_to(storage: Storage) -> Iterator[tuple[Schedule, list[str]]]:
     """Yield the schedules whose backups go to the storage, each with its recipients."""
     default = optional_default_storage()
@@ -59,6 +66,14 @@ def can_decrypt(database: Database, storages: Sequence[Storage], own_recipients:
         return True
     stored = stored_keys_for(database.user, [storage.pk for storage in storages])
     return not set(recipients).isdisjoint(map(age.public_key, stored))
+
+
+def avoids_encryption(database: Database, storages: Sequence[Storage], own_recipients: str) -> bool:
+    """Return whether a schedule's backups would be readable, although the database's storage is encrypted."""
+    if not storages or encryption_recipients(Schedule(seal_to=own_recipients), storages):
+        return False
+    own = database.storage or optional_default_storage()
+    return bool(own and own.seal_to)
 
 
 def skipped_storages(backup: BackupJob, schedule: Schedule) -> list[Storage]:

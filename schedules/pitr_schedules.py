@@ -26,7 +26,7 @@ from jobs.pitr.setup.options import PitrSettings, default_storage_for
 from jobs.pitr.windows import usable_bases
 from schedules import cron
 from schedules.cron.user_input import read_timing, read_zone
-from schedules.encryption import recipients_of
+from schedules.encryption import has_encrypted_dumps
 
 MAX_CRON_CHARS = 200
 
@@ -81,8 +81,7 @@ def _require_encryption(database: Database, settings: PitrSettings, known: PitrS
     storage = settings.storage or earlier or default_storage_for(database)
     if storage is None or storage.seal_to or storage == earlier:
         return
-    has_encrypted_storage = any(each and each.seal_to for each in (earlier, database.storage))
-    if has_encrypted_storage or any(map(recipients_of, database.schedules.all())):
+    if (earlier and earlier.seal_to) or has_encrypted_dumps(database):
         raise EncryptionWouldEnd(
             "storage", f"Unlike the backups of {database.name!r}, its base backups and WAL"
         )

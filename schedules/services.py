@@ -31,6 +31,7 @@ from pgbr.invocation import command
 from schedules import cron, pings, reruns, spec, tick
 from schedules.defaults import with_defaults
 from schedules.destructive import Protection, describe_effects
+from schedules.encryption import avoids_encryption
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune import task
 from schedules.prune.policies import StoragePolicies
@@ -76,13 +77,19 @@ def validate(plan: Plan, database: Database, saved: Schedule | None = None) -> d
     return spec.validate_plan(plan, database) | validate_refresh(plan, database, saved)
 
 
-def create(database: Database, plan: Plan, *, by: User) -> Schedule:
+def create(database: Database, plan: Plan, *, by: User, allow_unencrypted: bool = False) -> Schedule:
     """Create a schedule for the database's owner.
 
     It first runs at its next scheduled time, never immediately. Raises `ServiceError`,
-    `pgbr.postgres.client.errors.InvalidFlags` or `schedules.cron.CronError`.
+    `pgbr.postgres.client.errors.InvalidFlags` or `schedules.cron.CronError`. If the database's storage is
+    encrypted, a plan whose backups would not be needs `allow_unencrypted`.
     """
     require_role(by, Role.ADMIN)
+    storages = [target.storage for target in plan.storages]
+    if not allow_unencrypted and avoids_encryption(database, storages, plan.seal_to):
+        raise EncryptionWouldEnd(
+            "storages", f"Unlike the other backups of {database.name!r}, this schedule's"
+        )
     return create_unasked(database, plan, by=by)
 
 
@@ -175,7 +182,8 @@ def set_enabled(schedule: Schedule, enabled: bool, *, by: User) -> Schedule:
 def clone(schedule: Schedule, name: str, *, by: User) -> Schedule:
     """Create a disabled copy of a schedule without ping URLs or a refresh. Raises like `create`."""
     row = _get_visible(schedule, by)
-    return create(row.database, replace(plan_to_copy(row), name=name, enabled=False), by=by)
+    plan = replace(plan_to_copy(row), name=name, enabled=False)
+    return create(row.database, plan, by=by, allow_unencrypted=True)
 
 
 @transaction.atomic

@@ -77,7 +77,8 @@ class Plan:
     drill_days: int | Unset | None = setting(
         7,
         "Days between drills",
-        "Run a drill every N days, or never with 0. The default needs backups that pgbr can decrypt.",
+        "Run a drill every N days, or never with 0. If no drill could pass, as without a stored private key, "
+        "a new schedule gets none.",
         group="drills",
         limits=(0, MAX_COUNT),
         nullable=True,
@@ -201,7 +202,7 @@ def _validate_settings(plan: Plan) -> dict[str, Any]:
     columns = {name: getattr(plan, name) for name in SETTINGS}
     for name, declared in SETTINGS.items():
         if problem := declared.problem(columns[name]):
-            raise InvalidValue(name, f"`--{name.replace('_', '-')}` {problem}.")
+            raise InvalidValue(name, f"{name} {problem}.")
     return columns | {"drill_every": plan.drill_every or None, "drill_days": plan.drill_days or None}
 
 

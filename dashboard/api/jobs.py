@@ -17,7 +17,7 @@ from dashboard.api.requests import caller
 from dashboard.api.schemas import DumpOptions, Job, JobQueue, JobStatus, RequestBody
 from dashboard.api.waiting import MAX_WAIT_SECONDS, wait_for_job
 from jobs import services
-from jobs.backup.enqueue import ALLOW_UNENCRYPTED_HELP
+from jobs.catalog.storages import ALLOW_UNENCRYPTED_HELP
 from jobs.errors import NotFound
 from jobs.history.listing import JobView, find_job, newest_jobs
 

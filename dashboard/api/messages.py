@@ -29,6 +29,7 @@ REQUESTS = {
     "disable_pitr --slot-dropped": "POST pitr/servers/{}/disable slot_dropped",
     "drill": "POST backups/{}/drills",
     "drill_pitr": "POST pitr/servers/{}/drills",
+    "edit_database --sslmode": "PATCH databases/{} sslmode",
     "edit_schedule --rerun-failed": "PATCH schedules/{} rerun_failed",
     "enable_pitr": "POST pitr/servers",
     "enable_pitr --no-enable --recovery-setting": "PATCH pitr/servers/{} recovery_settings",
@@ -48,6 +49,7 @@ REQUESTS = {
     "resume_incrementals": "POST pitr/servers/{}/resume-incrementals",
     "row_history": "POST row-histories",
     "row_history --table": "POST row-histories table",
+    "run_schedule": "POST schedules/{}/run",
     "undo_restore --drop": "POST jobs/{}/drop-previous",
     "wait_job": "GET repairs/{}/samples",  # Services recommend it only for viewing a repair's rows.
 }

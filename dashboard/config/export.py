@@ -53,6 +53,8 @@ def export_account(user: User) -> Export:
             for key in sorted(resource.kept_if_omitted - values.keys()):
                 if stored[key]:
                     values[key] = stored[key]
+            if resource.needs_allow_unencrypted(row):
+                values["allow_unencrypted"] = True
             del values["name"]
             tables[resource.plural, row.name] = values
             if "ssh_key" in values and is_generated(values["ssh_key"]):  # Nobody could set its variable.

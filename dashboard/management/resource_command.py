@@ -103,7 +103,7 @@ class ResourceCommand(UserCommand, ABC):
     def warn_if_managed(self, row: Any, effect: str) -> None:
         if row.managed_by:
             notice = (
-                f"{row.name} is managed by the configuration file {row.managed_by}. Applying that file will "
+                f"{row.name} is managed by the configuration file {row.managed_by}. Applying that file can "
                 f"{effect}, so make the same change there."
             )
             self.print_notice(printable(notice))

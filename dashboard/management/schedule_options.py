@@ -37,6 +37,7 @@ class ScheduleCommand(SettingsCommand):
         self.offer(parser, "timezone", metavar="ZONE")
         self.offer(parser, "storages", "--storage", metavar="NAME")
         self.offer(parser, "encrypt_to", metavar="KEY")
+        self.offer(parser, "allow_unencrypted", action="store_true")
         self.offer(parser, "refresh", metavar="TARGET")
         self.offer(
             parser, "refresh_sql", type=_sql_file, metavar="FILE", note="The file (- for stdin) is read now."

@@ -133,6 +133,10 @@ class Resource(ABC, Generic[Row]):
     def delete(self, row: Row, *, by: User) -> None:
         """Delete the object, but never a backup."""
 
+    def needs_allow_unencrypted(self, row: Row) -> bool:  # noqa: ARG002
+        """Return whether creating this object again would be refused without `allow_unencrypted`."""
+        return False
+
 
 def parse_settings(model: type[Model], values: Mapping[str, Any]) -> Model:
     """Check the names, types and ranges of settings. Raise `InvalidValue`, which never quotes a value."""

@@ -48,7 +48,7 @@ class ChannelSettings(Settings):
     address: str = Field(
         max_length=MAX_ADDRESS_CHARS,
         title="Email address or URL",
-        description="An email address, a webhook URL, or an Apprise URL such as ntfys://ntfy.sh/topic.",
+        description="Where notifications go. An Apprise URL looks like ntfys://ntfy.sh/topic.",
     )
     secret: str = Field(
         "",

@@ -20,14 +20,9 @@ from jobs.pitr.servers import find_server, require_superuser, server_for
 from jobs.pitr.setup.connection_changes import connect_through, disable_on_commit
 from jobs.pitr.setup.options import SETTINGS, PitrSettings, default_storage_for, find_allowed_storage
 from pgbr.postgres.client.errors import InvalidConninfo
-from pgbr.util.text import parse_bytes
+from pgbr.util.text import exact_size, parse_bytes
+from schedules.encryption import has_encrypted_dumps
 from schedules.pitr_schedules import enable_pitr
-
-SIZE_UNITS = {"TiB": 2**40, "TB": 10**12, "GiB": 2**30, "GB": 10**9, "MiB": 2**20, "MB": 10**6, "B": 1}
-
-
-def _exact_size(count: int) -> str:
-    return next(f"{count // size}{unit}" for unit, size in SIZE_UNITS.items() if count % size == 0)
 
 
 class _ConvertedSettings(Settings):
@@ -48,11 +43,11 @@ class _ConvertedSettings(Settings):
         "",
         max_length=100,
         title="Second storage",
-        description="Another such storage, which gets a copy of base backups and WAL.",
+        description="A storage that gets a copy of base backups and WAL.",
     )
     allow_unencrypted: AllowUnencrypted = False
     max_retained_wal: str | int = Field(
-        _exact_size(PitrSettings.max_retained_bytes),
+        exact_size(PitrSettings.max_retained_bytes),
         title="Limit on retained WAL",
         description="If the slot keeps more WAL than this on the server, pgbr drops it, which ends the "
         "recovery window.",
@@ -89,7 +84,7 @@ class PitrServers(Resource[PitrServer]):
             "database": database.name if database and database.name != row.name else "",
             "storage": "" if is_default else row.storage.name,
             "second_storage": row.second_storage.name if row.second_storage else "",
-            "max_retained_wal": _exact_size(row.max_retained_bytes),
+            "max_retained_wal": exact_size(row.max_retained_bytes),
         }
 
     def describe(self, row: PitrServer) -> dict[str, Any]:
@@ -120,6 +115,10 @@ class PitrServers(Resource[PitrServer]):
         if database.pk != row.database_id:
             connect_through(row, database, by=by)
         return _enable(database, given, by)
+
+    def needs_allow_unencrypted(self, row: PitrServer) -> bool:
+        is_readable = row.storage is not None and not row.storage.seal_to
+        return is_readable and row.database is not None and has_encrypted_dumps(row.database)
 
     def delete(self, row: PitrServer, *, by: User) -> None:
         """Disable the server. What is stored stays recoverable."""

@@ -32,7 +32,7 @@ from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump import options
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.util.references import options_named
-from pgbr.util.text import SIZE_UNITS, parse_bytes
+from pgbr.util.text import exact_size, parse_bytes
 from schedules import cron, encryption, listing, reruns, services, spec
 from schedules.cron.user_input import read_timing, read_zone
 from schedules.health import ScheduleHealth
@@ -266,13 +266,16 @@ class Schedules(Resource[Schedule]):
             database = find_database(by, given.database)
         plan = _plan(given, database, by, zone_given="timezone" in values)
         with _public_names():
-            return services.create(database, plan, by=by)
+            return services.create(database, plan, by=by, allow_unencrypted=given.allow_unencrypted)
 
     @transaction.atomic
     def update(self, row: Schedule, changes: Mapping[str, Any], *, by: User) -> Schedule:
         require_role(by, Role.ADMIN)
         row = services.get_locked(row, by)
-        given = parse_settings(ScheduleSettings, self.read(row) | dict(changes))
+        stored = self.read(row)
+        if changes.get("rerun_failed") == 0:  # A backup cannot give way without re-runs.
+            stored["give_way"] = False
+        given = parse_settings(ScheduleSettings, stored | dict(changes))
         if given.database != row.database.name:
             raise InvalidValue("database", spec.DATABASE_CHANGED_ERROR)
         current = spec.targets_of(row)
@@ -286,6 +289,9 @@ class Schedules(Resource[Schedule]):
 
     def delete(self, row: Schedule, *, by: User) -> None:
         services.delete(row, by=by)
+
+    def needs_allow_unencrypted(self, row: Schedule) -> bool:
+        return encryption.avoids_encryption(row.database, list(row.storages.all()), row.seal_to)
 
     def run(self, row: Schedule, *, by: User) -> UUID:
         """Enqueue a backup with the schedule's settings, and return the job's id."""
@@ -399,16 +405,7 @@ def _stored_options(row: Schedule) -> dict[str, Any]:
 
 def _rules(policy: Policy) -> dict[str, int | str]:
     found = {rule.name.removeprefix("keep_"): getattr(policy, rule.name) for rule in fields(policy)}
-    return {rule: _exact_size(value) if rule == "bytes" else value for rule, value in found.items() if value}
-
-
-def _exact_size(count: int) -> int | str:
-    """Return a size in the largest unit that divides it, such as "50GB" or "2GiB", or else in bytes."""
-    for power, unit in reversed(list(enumerate(SIZE_UNITS, 1))):
-        for base, name in ((1000, unit), (1024, f"{unit[0].upper()}iB")):
-            if count % base**power == 0:
-                return f"{count // base**power}{name}"
-    return count
+    return {rule: exact_size(value) if rule == "bytes" else value for rule, value in found.items() if value}
 
 
 def _storage_entries(targets: Sequence[Target]) -> list[Any]:

@@ -31,9 +31,6 @@ from pgbr.util.text import uuid_or_none
 
 # An idle worker can claim a job between the two clicks of a double click.
 DOUBLE_CLICK_WINDOW = timedelta(seconds=10)
-ALLOW_UNENCRYPTED_HELP = (
-    "Leave the backup unencrypted if its storage is, although the database's other backups are encrypted."
-)
 
 
 @transaction.atomic

@@ -25,7 +25,7 @@ from jobs.errors import Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
 from jobs.models import Database, Storage
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.tls import InvalidClientCertificate, validate_pem, without_private_keys
-from pgbr.postgres.client.connection.url import parse_url
+from pgbr.postgres.client.connection.url import SSLMODES, parse_url
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.ssh.address import parse_address
 from pgbr.util.ssh.errors import InvalidSshSetting
@@ -42,6 +42,7 @@ LIMITS: dict[str, tuple[str, int, float, int]] = {
 }
 SECRETS = {"url": "URL", "ssh_key": "SSH key", "client_key": "client key"}  # With their names in messages.
 SECURE_MODES = ("require", "verify-ca", "verify-full")
+STRICTNESS = {mode: rank for rank, mode in enumerate(("", *SSLMODES))}
 CERTIFICATES = ("ca_certificate", "client_certificate")
 # The settings of a tunnel, and the functions that return their normal forms.
 TUNNEL: dict[str, Callable[[str], object]] = {
@@ -114,7 +115,7 @@ class DatabaseChange:
         if self.changed & {*CONNECTION, "storage", *DISCOVERY} or given.keys() & SECRETS:
             require_full_access(by)
         self._complete_keys(given)
-        self._keep_tls_mode(given)
+        self._choose_tls_mode(given)
         dbname = self._check_connection()
         if not (self.is_new or allow_unencrypted):
             self._check_encryption(default_storage)
@@ -183,13 +184,31 @@ class DatabaseChange:
         else:
             values.update(dict.fromkeys(TUNNEL, ""))
 
-    def _keep_tls_mode(self, given: Mapping[str, Any]) -> None:
-        """Keep the TLS mode of the old URL if the new one has none, as when only the password changes."""
-        if "url" not in self.changed or "sslmode" in given or self.after["sslmode"]:
+    def _choose_tls_mode(self, given: Mapping[str, Any]) -> None:
+        """Use the stricter of the old TLS mode and the one that a changed URL or certificate asks for.
+
+        The field `sslmode` overrides both. It is cleared for a stricter mode, and set to keep an old one.
+        """
+        if "sslmode" in given or self.is_new:
             return
-        old_mode = _mode_in_url(self.before["url"])
-        if old_mode in SECURE_MODES and not _mode_in_url(self.after["url"]):
+        old_mode = self._requested_mode(self.before)
+        new_mode = self._requested_mode(self.after)
+        stored = self.before["sslmode"]
+        if new_mode == old_mode:
+            return
+        if STRICTNESS[new_mode] > STRICTNESS[stored or old_mode]:
+            self.after["sslmode"] = ""
+        elif not stored and old_mode in SECURE_MODES and not _mode_in_url(self.after["url"]):
             self.after["sslmode"] = old_mode
+
+    def _requested_mode(self, values: Mapping[str, Any]) -> str:
+        """Return the TLS mode that a URL has or its certificates imply, or ""."""
+        certificates = {name: values[name] or "" for name in (*CERTIFICATES, "client_key")}
+        try:
+            found = parse_connection(values["url"] or "", owner=self.database.user, **certificates)
+        except InvalidConninfo:
+            return _mode_in_url(values["url"])
+        return found.options.get("sslmode", "")
 
     def _check_encryption(self, default_storage: Storage | None) -> None:
         if "storage" not in self.changed:

@@ -24,7 +24,6 @@ from jobs.models.history import HISTORY, UNEXPIRED, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.storage import CopyState
 from jobs.queue.history import without_history
-from jobs.runtime.private_details import show_details
 from jobs.runtime.summaries import JobSubject, format_problems, subject_of, warnings_of
 from pgbr.invocation import command
 from pgbr.storage.object_names import ENCRYPTED_SUFFIX
@@ -126,6 +125,8 @@ def find_job(user: User, job_id: UUID, *, whole: bool = False) -> JobView:
         row = visible_to(user, model._base_manager.filter(id=job_id)).first()
         if row is not None:
             if whole:
+                from jobs.runtime.private_details import show_details  # Lists do not need its imports.
+
                 show_details(row, user)
             view = _from_history(row)
             if isinstance(row, BackupJob):

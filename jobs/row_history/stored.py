@@ -153,11 +153,7 @@ def put_query(job_id: UUID, query: HistoryQuery) -> None:
         "since": iso_time(query.since),
         "until": iso_time(query.until),
     }
-    values = vars(query) | texts
-    for name in ("search", "inserted_apart", "match_underscores"):
-        if not values[name]:  # An older worker does not know these keys.
-            del values[name]
-    stored.put_document(job_id, QUERY, values)
+    stored.put_document(job_id, QUERY, vars(query) | texts)
 
 
 def load_query(row: RestoreJob) -> HistoryQuery:

@@ -59,6 +59,15 @@ def format_bytes(count: float) -> str:
     return f"{value:.{digits}f} {SIZE_UNITS[power - 1]}"
 
 
+def exact_size(count: int) -> int | str:
+    """Return a size in the largest unit that divides it, such as "50GB" or "2GiB", or else in bytes."""
+    for power, unit in reversed(list(enumerate(SIZE_UNITS, 1))):
+        for base, name in ((1000, unit), (1024, f"{unit[0].upper()}iB")):
+            if count % base**power == 0:
+                return f"{count // base**power}{name}"
+    return count
+
+
 def format_limit(count: int) -> str:
     """Format a configured size exactly, in the unit that needs the fewest digits: "10 GB", "1.5 GiB".
 

@@ -204,3 +204,44 @@ def test_connection_string_is_refused_as_a_name_and_not_repeated(superuser, appl
 
     assert refusal(client_for(superuser).patch("/databases/shop", {"name": name}))[2] == "name"
     assert "hunter2" not in str(list(ActivityEvent.objects.values()))
+
+
+@pytest.mark.parametrize("stricter", ["?sslmode=verify-full&sslrootcert=system", "?sslrootcert=system"])
+def test_stricter_url_replaces_the_tls_mode_that_was_kept(superuser, call, stricter):
+    url = "postgresql://app:secret@127.0.0.1:1/shop"
+    call("add_database", "shop", "--url=-", "--no-check", stdin=f"{url}?sslmode=require")
+    call("edit_database", "shop", "--url=-", "--no-check", stdin=url)
+
+    assert call("edit_database", "shop", "--url=-", "--no-check", stdin=url + stricter).code == 0
+
+    assert conninfo_for(Database.objects.get()).options["sslmode"] == "verify-full"
+
+
+def test_new_schedule_on_an_unencrypted_storage_must_be_allowed(superuser, apply, call, storages):
+    apply(f'{storages}{SHOP}storage = "vault"\n')
+    arguments = ("add_schedule", "hourly", "--database=shop", "--cron=@hourly", "--storage=plain")
+
+    assert "--allow-unencrypted" in call(*arguments).err
+    assert not Schedule.objects.exists()
+    assert call(*arguments, "--allow-unencrypted").code == 0
+
+
+def test_export_allows_what_is_already_unencrypted(superuser, apply, call, storages):
+    allowed = "allow_unencrypted = true\n"
+    schedule = f'{NIGHTLY}storages = ["plain"]\n{allowed}'
+    apply(f'{storages}{SHOP}storage = "vault"\n{schedule}[pitr.shop]\nstorage = "plain"\n{allowed}')
+    exported = call("export_config").out.replace("PGBR_DATABASE_SHOP_URL", "SHOP_URL")
+    PitrServer.objects.all().delete()
+    Database.objects.all().delete()
+
+    assert apply(exported).code == 0
+    assert PitrServer.objects.get().storage.name == "plain"
+
+
+def test_defaults_that_cannot_work_are_off_without_a_message(superuser, apply, call):
+    apply(SHOP)
+    added = call("add_schedule", "rows", "--database=shop", "--cron=@daily", "--data-only")
+    edited = call("edit_schedule", "rows", "--rerun-failed=0")
+
+    assert added.err + edited.err == ""
+    assert Schedule.objects.get().drill_days is None

@@ -80,17 +80,11 @@ class Command(UserCommand):
 def _copy_schedule(database: Database, name: str, user: User) -> str:
     """Copy a schedule for each database on the server that has none, and return what was done."""
     template = services.find(database.user, name)
-    scope = template.scope
-    if not scope.is_full:
-        raise Refused(
-            f"The schedule {name} makes partial backups, which may have none of another database's rows: "
-            f"{scope.description}. Choose a schedule that makes full backups."
-        )
     rows = unscheduled_databases(database)
-    for row in rows:
-        services.create(row, copied_plan(template, row), by=user)
     if not rows:
         return "No database needs a schedule."
+    for row in rows:
+        scope = services.create(row, copied_plan(template, row), by=user, allow_unencrypted=True).scope
     copied = f"Copied the schedule {name} for {format_names(row.name for row in rows)}."
     return copied if scope.is_complete else f"{copied} Their backups are {scope.description}."
 

@@ -36,7 +36,6 @@ class Command(ScheduleCommand, EditCommand):
         super().add_arguments(parser)
         add_enabled_options(parser, "schedule")
         self.add_schedule_options(parser, cron_required=False)
-        self.offer(parser, "allow_unencrypted", action="store_true")
 
     def unset_value(self, setting: str) -> Any:
         """Turn off a feature even if new schedules have it, as `--unset drill-days` suggests."""

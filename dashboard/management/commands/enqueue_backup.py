@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 from dashboard.management.arguments import add_options, given_options
 from dashboard.management.base import JobCommand
 from jobs import services
-from jobs.backup.enqueue import ALLOW_UNENCRYPTED_HELP
+from jobs.catalog.storages import ALLOW_UNENCRYPTED_HELP
 from jobs.models import Database
 from pgbr.command_names import actions_of
 from pgbr.invocation import command

@@ -29,8 +29,8 @@ CHUNK_BYTES = 1 << 20
 
 
 class _ReferToRecovery(Action):
-    def __call__(self, parser: ArgumentParser, _: Namespace, value: Any, flag: str | None = None) -> NoReturn:
-        example = f"{command('recover')} NAME {flag} {shlex.quote(printable(value))} --into NAME --as COPY"
+    def __call__(self, parser: ArgumentParser, _: Namespace, __: Any, flag: str | None = None) -> NoReturn:
+        example = f"{command('recover')} NAME {flag} TIME --into NAME --as COPY"
         parser.error(f"A restore loads one backup. To go back to a point in time, run `{example}`.")
 
 

@@ -74,11 +74,7 @@ def demo_user() -> User:
     It has no password, so nobody can log in with it. It is active, because inactive users may not do
     anything.
     """
-    user = User.objects.filter(username=DEMO_NAME).first() or User.objects.create_user(DEMO_NAME)
-    if not user.is_active and not user.has_usable_password():  # Left by an older version of the demo.
-        user.is_active = True
-        user.save(update_fields=["is_active"])
-    return user
+    return User.objects.filter(username=DEMO_NAME).first() or User.objects.create_user(DEMO_NAME)
 
 
 def register_sample(user: User, server: DemoServer) -> Database:

@@ -146,17 +146,17 @@ class ScheduleEditor:
     def _create_or_update(self, parts: ScheduleForms) -> tuple[Schedule, str]:
         """Save the schedule, and return it with a description of the backups that now expire, or ""."""
         expiry = None
+        allow = parts.encryption.cleaned_data["allow_unencrypted"]
         if self.schedule is None:
-            database = parts.name.cleaned_data["database"]
-            row, saved = (
-                None,
-                services.create(database, _leave_defaults_open(parts.plan(enabled=True)), by=self.by),
+            row = None
+            plan = _leave_defaults_open(parts.plan(enabled=True))
+            saved = services.create(
+                parts.name.cleaned_data["database"], plan, by=self.by, allow_unencrypted=allow
             )
         else:
             row = Schedule.objects.select_for_update().filter(pk=self.schedule.pk).first() or self.schedule
             expiry = ExpiryCheck(row)
-            plan, allow = parts.plan(enabled=row.enabled), parts.encryption.cleaned_data["allow_unencrypted"]
-            saved = services.update(row, plan, by=self.by, allow_unencrypted=allow)
+            saved = services.update(row, parts.plan(enabled=row.enabled), by=self.by, allow_unencrypted=allow)
         needed = rules.confirmation(row, saved)
         if needed and parts.refresh.cleaned_data["confirm_refresh"] != needed.name:
             raise InvalidValue("confirm_refresh", f"{needed.consequence}. Type {needed.name} to confirm.")

@@ -23,6 +23,7 @@ RELATIVE = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 WHOLE_DAY = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.ASCII | re.IGNORECASE)
+DAY_WITH_ZONE = re.compile(rf"(?P<day>{WHOLE_DAY.pattern}) +(?P<zone>[a-z]\S*)", WHOLE_DAY.flags)
 PERIOD_END = re.compile(r"- ?(\d\d?:\d\d)", re.ASCII)
 OFFSET_MINUTES = range(-12 * 60, 14 * 60 + 1, 15)  # No time zone has any other offset.
 DAYS_AGO = {"today": 0, "yesterday": 1}
@@ -81,6 +82,8 @@ def parse_bound(text: str, zone: tzinfo = UTC, *, is_end: bool) -> datetime:
     A day ends with its last microsecond in `zone`, and today ends now. Jobs that write use `parse_time`.
     """
     text = text.strip()
+    if found := DAY_WITH_ZONE.fullmatch(text):
+        text, zone = found["day"], _find_zone(found["zone"])
     if not WHOLE_DAY.fullmatch(text):
         return parse_time(text, zone)
     now = datetime.now(UTC)

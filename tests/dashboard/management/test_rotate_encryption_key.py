@@ -37,12 +37,13 @@ def read(user: User) -> Read:
             needed |= {"target_id": uuid4(), "effects": []}
         elif model is not CloneRepair:
             needed["user"] = user
-        rows[model] = model._default_manager.create(**needed, **sealed).pk
+        rows[model, columns] = model._default_manager.create(**needed, **sealed).pk
 
     def values() -> list[str]:
         return [
-            decrypt(getattr(model._default_manager.get(pk=rows[model]), column), column)
-            for model, column in COLUMNS
+            decrypt(getattr(model._default_manager.get(pk=pk), column), column)
+            for (model, columns), pk in rows.items()
+            for column in columns
         ]
 
     return values

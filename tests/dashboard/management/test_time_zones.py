@@ -76,3 +76,12 @@ def test_the_zone_comes_from_the_shell_and_applies_to_dates(zone, code):
     done = subprocess.run(argv, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == code, done.stderr
     assert ("2026-03-01 00:00:00-05:00" in done.stderr) is (code == 2)
+
+
+def test_a_date_with_a_zone_is_that_whole_day(superuser, call, settings):
+    settings.SHELL_TIME_ZONE = ZoneInfo("America/New_York")
+
+    said = call("report", "--since=2026-12-01 UTC", "--until=2026-12-01 Europe/Berlin", "--json")
+
+    assert "2026-12-01T00:00:00" in said.out
+    assert "2026-12-01T22:59:59" in said.out

@@ -54,7 +54,7 @@ def test_restore_to_a_time_points_to_recover(manage):
     done = manage("restore", "shop", "--at", "an hour ago")
 
     assert done.code == 2
-    assert "recover NAME --at 'an hour ago' --into" in done.err
+    assert "recover NAME --at TIME --into" in done.err
 
 
 def test_backup_list_points_to_the_listing(call, shop):

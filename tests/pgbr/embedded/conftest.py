@@ -156,7 +156,8 @@ def output_of(process: subprocess.Popen[str], seconds: float = 60) -> str:
 
 
 ENSURE = (
-    "import sys, pathlib; from pgbr import embedded; print(embedded.ensure(pathlib.Path(sys.argv[1])).port)"
+    "import sys, pathlib; from pgbr.embedded.server import ensure; "
+    "print(ensure(pathlib.Path(sys.argv[1])).port)"
 )
 
 

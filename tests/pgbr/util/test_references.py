@@ -35,6 +35,7 @@ WITHOUT_PAGE = {
 SUPERUSER_IS_CLEAR = re.compile(
     r"accounts/(sso|ownership)|pages/users|access/(teams|tokens)|_teams?\.py|list_tokens|login_link|"
     r"management/base|config/apply|models/|drill/failures|restore/causes|dump/privileges|"
+    r"client/quoted_values|"
     r"templates/(users|teams|403)"
 )
 STORED_KEY_OPTIONS = {"keep", "delete-keys"}  # The API does not manage stored private keys.

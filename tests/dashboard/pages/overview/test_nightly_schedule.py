@@ -6,10 +6,12 @@ import pytest
 from django.urls import reverse
 
 from jobs.access.roles import Role, set_role
+from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage
 from jobs.databases.conninfo import FAILURE_KEY
 from jobs.errors import Forbidden, NotFound
 from jobs.models import ActivityEvent, Database, QueuedJob, Storage
+from pgbr.crypto import age
 from schedules import nightly, services
 from schedules.models import Schedule, ScheduleStorage
 from schedules.retention import Policy
@@ -61,7 +63,9 @@ def test_nightly_schedule_falls_back_to_utc_and_adds_a_suffix_to_a_taken_name(ad
 def test_nightly_schedule_enables_drills_only_if_pgbr_can_decrypt_the_backups(
     ada: Belongings, private_key: str, drill_days: int | None
 ) -> None:
-    Storage.objects.filter(pk=ada.storage.pk).update(seal_to="age1example", sealed_keys=private_key)
+    key = age.generate_key()
+    stored = encrypt(key) if private_key else ""
+    Storage.objects.filter(pk=ada.storage.pk).update(seal_to=age.public_key(key), sealed_keys=stored)
     Database.objects.update(storage=ada.storage)
     page = ada.client.post(button(ada), follow=True).content.decode()
     assert Schedule.objects.get().drill_days == drill_days
