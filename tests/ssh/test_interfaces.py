@@ -85,7 +85,7 @@ def test_changing_the_database_password_keeps_the_ssh_tunnel_in_every_interface(
     elif way == "file":
         monkeypatch.setenv("SHOP_URL", NEW_URL)
         said = apply(SHOP + 'discovery.schedule = "nightly"\n' + NIGHTLY)  # This saves the database twice.
-        assert (said.out + said.err).count("keeps its SSH tunnel") == 1
+        assert (said.out + said.err).count("shop.ssh keeps its value") == 1
     else:
         set_connection(shop, NEW_URL)
         shop.save()
@@ -212,8 +212,8 @@ def test_stored_ssh_key_that_cannot_be_decrypted_can_be_replaced(shop: Database,
     ("arguments", "words"),
     [
         (["--ssh", "me@bastion.test"], "--generate-ssh-key"),
-        (["--generate-ssh-key"], "Pass --ssh"),
-        (["--ssh", "", "--generate-ssh-key", "--ssh-host-key", FINGERPRINT], "needs an SSH server"),
+        (["--generate-ssh-key"], "needs an SSH server"),
+        (["--ssh", "", "--generate-ssh-key", "--ssh-host-key", FINGERPRINT], "The server is empty"),
         (["--ssh", "bastion.test", "--generate-ssh-key"], "has no user"),
         (["--ssh", "me@bastion.test", "--ssh-key-file", "/missing"], "cannot be read"),
         (["--ssh", "me@bastion.test", "--ssh-key-file", "-"], "Only one"),

@@ -283,11 +283,16 @@ def test_one_apply_config_is_one_message_to_the_old_address(superuser, sink, app
     assert received() == [("old", effects)]
 
 
-def test_file_does_not_subscribe_an_existing_channel(superuser, sink, apply, make_target, monkeypatch):
+def test_file_that_omits_the_events_subscribes_to_all_alarms(
+    superuser, sink, apply, make_target, monkeypatch
+):
     monkeypatch.setenv("HOOK", f"{sink.url}/ops")
     target = make_target(user=superuser, kinds=OLD_DEFAULTS, sealed_address=encrypt(f"{sink.url}/ops"))
     channel = '[channels.ops]\ntype = "webhook"\naddress = { env = "HOOK" }\n'
     for events in ([], OLD_DEFAULTS, [*OLD_DEFAULTS, "destructive"]):
         apply(channel + (f"events = {json.dumps(events)}\n" if events else ""))
         target.refresh_from_db()
-        assert (target.managed_by, target.kinds) == ("pgbr.toml", events or OLD_DEFAULTS)
+        assert (target.managed_by, target.kinds) == (
+            "pgbr.toml",
+            events or [*OLD_DEFAULTS, "destructive", "mass_change"],
+        )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from django.db.models import F
 from django.utils import timezone
 
 from jobs.models import BackupJob
@@ -25,7 +26,7 @@ def test_retention_keeps_the_newest_successful_backup_restorable_after_ten_faile
         user=user, database=newest.database, name="n", cron_expression="0 2 * * *", keep_last=1, keep_failed=3
     )
     BackupJob.objects.filter(pk__in=[older.pk, newest.pk]).update(
-        schedule_id=schedule.id, database=newest.database
+        schedule_id=schedule.id, database=newest.database, slot=F("created_at")
     )
     for _ in range(10):
         BackupJob.objects.create(

@@ -16,7 +16,7 @@ from psycopg import sql
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
 from jobs.restore.target_server import create, destination, maintenance, swap
 from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.names import temporary_database_name
+from jobs.restore.target_server.names import is_temporary_name, temporary_database_name
 from jobs.services import ServiceError
 from jobs.undo.operations import delete_job, drop_expired, undo
 from jobs.undo.reconcile import reconcile_finished_jobs
@@ -102,14 +102,15 @@ def test_swap_fails_naming_a_session_it_cannot_terminate_and_disconnects_no_othe
 @pytest.fixture
 def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
     """A proxy that drops the server's reply to the COMMIT of the swap."""
-    rename_all = swap._rename_all
+    rename = swap._rename
     with Proxy(("127.0.0.1", servers.get(17).port)) as lossy:
 
-        def unanswered(*arguments: Any) -> None:
-            lossy.lose_answer(b"COMMIT")
-            rename_all(*arguments)
+        def unanswered(session: Any, step: swap.Rename) -> None:
+            rename(session, step)
+            if is_temporary_name(step.old):  # This is the last step, after the sequences have advanced.
+                lossy.lose_answer(b"COMMIT")
 
-        monkeypatch.setattr(swap, "_rename_all", unanswered)
+        monkeypatch.setattr(swap, "_rename", unanswered)
         yield lossy
 
 

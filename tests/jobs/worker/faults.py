@@ -30,7 +30,7 @@ def tools(job_id: object, name: str = "pg_") -> list[int]:
 
 def assert_restored(shop: Shop, job: uuid.UUID) -> None:
     found = shop.rows(shop.jobs[job])
-    if shop.row(job).flags == CLEAN_FLAGS:
+    if shop.row(job).flags.get("clean"):
         assert found.pop('"public"."old"', None)
     assert found == shop.content
     assert shop.row(job).error is None

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
+from django.utils import timezone
 from django.utils.module_loading import import_string
 from pytest_django.fixtures import Settings
 
@@ -215,7 +216,7 @@ def test_retention_and_deletions_leave_a_lost_storage_alone_until_it_is_back(
     stored: MakeBackup, first: Storage, nas: Storage, database: Database, superuser: User, call: Call
 ) -> None:
     schedule = schedule_to(database, first, nas)
-    backups = [stored(schedule_id=schedule.pk) for _ in range(3)]
+    backups = [stored(schedule_id=schedule.pk, slot=timezone.now()) for _ in range(3)]
     assert replicate() == 3
     before = files(first)
     call("declare_lost", "old", "--yes")

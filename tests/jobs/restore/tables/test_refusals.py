@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from jobs.history.listing import find_job
 from jobs.models import RestoreJob
 from tests.jobs.restore.tables.conftest import ORDERS, Live, MakeLive
 from tests.servers import APP, SUPERUSER
@@ -25,7 +26,7 @@ def failed(live: Live, *arguments: str) -> str:
     assert (row.status, row.kept_name, row.temporary_name) == ("failed", None, None)
     assert (live.state(), live.undo_tables()) == (before, [])
     assert "Nothing was changed." in (row.error or "")
-    return row.error or ""
+    return find_job(row.user, row.id, whole=True).error or ""
 
 
 def refused(live: Live, *arguments: str) -> str:
