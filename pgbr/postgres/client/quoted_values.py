@@ -15,10 +15,10 @@ from pgbr.postgres.client.server_errors import SEVERITY
 from pgbr.util.private_text import hide, private, shorten
 
 MAX_FIELD_CHARS = 1_000
-# In these SQLSTATE classes, PostgreSQL's own messages, details and hints name only objects.
+# With these SQLSTATEs and their classes, PostgreSQL's own messages, details and hints name only objects.
 NAMING_CLASSES = (
     "00", "01", "08", "0A", "0L", "25", "26", "28", "2B", "2D", "3B", "3D", "3F", "40", "42", "53", "54",
-    "55", "57", "58",
+    "55", "57", "58", "XX001", "XX002",
 )  # fmt: skip
 CONSTRAINT_CLASS = "23"  # The message names the constraint, and the detail quotes the row.
 SYNTAX_ERROR = "42601"  # It quotes the statement.

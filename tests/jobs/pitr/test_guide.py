@@ -400,7 +400,7 @@ def test_forms_preselect_the_primary_and_never_the_streamed_standby(shop, server
             {"tables": ["public.orders"]},
             "No existing table is changed",
         ),
-        ({"tables": "", "clean": True}, {}, "cannot be undone"),
+        ({"tables": "", "clean": True}, {"advance_sequences": True}, "cannot be undone"),
         ({"mode": "new", "section": ["pre-data", "data"], "analyze": False}, {}, "the selected part of"),
     ],
     ids=["as a table", "clean", "sections"],

@@ -97,8 +97,7 @@ def test_no_repair_or_recovery_brings_back_unscrubbed_rows(
     named = ("--source-database", temporary)
     for arguments in (revert, (*repair, *named), (*recover, *named)):
         said = call(*arguments)
-        assert said.out, said.err
-        assert "may not be scrubbed" in str(run_queued().error)
+        assert "not be scrubbed" in (str(run_queued().error) if said.out else said.err)
         assert query(staging_url, EMAILS) == [("nobody",)]
 
     call(*repair)

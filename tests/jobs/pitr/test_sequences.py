@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 NEXT = "SELECT nextval('users_id_seq')"
 
 
-def test_dashboard_advances_sequences_and_the_command_names_them(transactional_db, superuser, tmp_path):
+def test_recovery_advances_sequences_or_names_them(transactional_db, superuser, tmp_path):
     with shared_source(17) as source:
         shop = Protected(source, superuser, tmp_path)
         shop.run("CREATE TABLE users (id serial); SELECT setval('users_id_seq', 966)")
@@ -29,7 +29,7 @@ def test_dashboard_advances_sequences_and_the_command_names_them(transactional_d
         assert shop.run("SELECT id FROM users") == [966]
         assert shop.run(NEXT) == [2000]
 
-        said = as_command(superuser, "recoveries", request)
+        said = as_command(superuser, "recoveries", request | {"options": {"advance_sequences": False}})
         assert "may go back and issue IDs again. This concerns public.users_id_seq" in said
         warnings = " ".join(complete_queued().warnings)
         (first,) = shop.run(NEXT)
