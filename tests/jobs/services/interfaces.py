@@ -41,6 +41,8 @@ def as_command(_user: User, path: str, request: Request) -> str:
         flag = f"--{FLAGS.get(name, name).replace('_', '-')}"
         if name == "confirm" or value is True:
             arguments.append(flag)
+        elif value is False:
+            arguments.append(f"--no-{flag.removeprefix('--')}")
         elif name not in ("options", "type"):
             arguments += [f"{flag}={each}" for each in (value if isinstance(value, list) else [value])]
     output = io.StringIO()
