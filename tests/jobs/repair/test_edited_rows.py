@@ -91,7 +91,7 @@ def test_column_that_both_wrote_is_no_conflict_unless_it_is_reverted(repairs):
         assert shop.run(PLANS)[:2] == plans
         operations.undo(row, by=row.user)
 
-    stopped = repairs.attempt(f"--apply={preview.id}")
+    stopped = repairs.attempt(f"--apply={preview.id}", "--no-keep-bookkeeping")
     client = browser(shop.user)
     page = client.get(stopped.kind.url(stopped.pk))
     assert "use “Keep the later values: public.users.updated_at”" in text(page)

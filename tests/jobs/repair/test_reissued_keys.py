@@ -31,7 +31,8 @@ def dump(shop):
 
 
 def restore(repairs, backup, mode="replace"):
-    said = repairs.call("enqueue_restore", str(backup.id), "--into=shop", f"--mode={mode}", "--yes")
+    options = f"--mode={mode}", "--no-advance-sequences", "--yes"
+    said = repairs.call("enqueue_restore", str(backup.id), "--into=shop", *options)
     assert said.code == 0, said.err
     complete_queued()
 

@@ -121,8 +121,9 @@ def test_the_advice_keeps_the_time_of_the_last_change_and_restores_the_text(repa
         UPDATE issue SET content = 'oops', updated_unix = updated_unix + 1;
         INSERT INTO content_history VALUES (1, 'old')""")
     shop.run("UPDATE issue SET comments = 1, updated_unix = updated_unix + 1")
-    assert "--skip-conflicts" not in repairs.attempt(*each(mistake)).error
-    preview = repairs.repair(*each(mistake), "--preview")
+    strict = *each(mistake), "--no-keep-bookkeeping"
+    assert "--skip-conflicts" not in repairs.attempt(*strict).error
+    preview = repairs.repair(*strict, "--preview")
     assert [line["relation"] for line in preview.repair["result"]["nearby"]["related"]] == ["same_rows"]
     assert "Keep later changes of updated_unix" in page_of(repairs, preview)
     text = printed(repairs, preview)

@@ -264,8 +264,9 @@ def test_too_many_large_values_cause_a_replay(repairs, monkeypatch):
 
 def test_a_failure_of_the_decoder_causes_a_replay_and_shows_no_value(repairs, monkeypatch):
     monkeypatch.setattr(printing, "_value", lambda *_: "('secret' || (r.value).c1)::int")
-    notice = find(repairs.start(NOTES), "DELETE FROM notes").replay_notice
-    assert "failed: InvalidTextRepresentation" in notice
+    mistake = repairs.start(NOTES).commit("DELETE FROM notes")
+    notice = repairs.repair(*each(mistake), "--preview").repair["replay_notice"]
+    assert "SQLSTATE 22P02" in notice
     assert "secret" not in notice
 
 
