@@ -90,10 +90,12 @@ def conflicting_public_entry(toc: Toc, flags: RestoreFlags) -> Entry | None:
 
     pg_dump writes CREATE SCHEMA public when `--schema` selects that schema. `clean` drops the schema first,
     except on a managed service, where it holds the provider's extensions and default privileges.
+    Otherwise the entry only sets the owner, but pg_restore 14 turns it into CREATE SCHEMA if it omits owners.
     """
-    schemas = (entry for entry in toc.entries if (entry.kind, entry.name) == ("SCHEMA", "public"))
-    creating = (entry for entry in schemas if entry.definition.startswith("CREATE"))
-    return None if flags.clean and not flags.skip_superuser_objects else next(creating, None)
+    public = next((entry for entry in toc.entries if (entry.kind, entry.name) == ("SCHEMA", "public")), None)
+    if public and public.definition.startswith("CREATE"):
+        return None if flags.clean and not flags.skip_superuser_objects else public
+    return None if flags.restores_owners else public
 
 
 def _select(toc: Toc, flags: RestoreFlags, mode: str) -> SelectedEntries:

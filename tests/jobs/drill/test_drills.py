@@ -12,6 +12,7 @@ from pytest_django.fixtures import Settings
 from jobs.drill.enqueue import enqueue_drill
 from jobs.drill.result import NOT_COMPARED
 from jobs.models import BackupJob, RestoreJob
+from pgbr.postgres.client.programs import binaries
 from tests import servers
 from tests.jobs.backup.conftest import MakeSource, Source
 from tests.jobs.drill.conftest import Drills
@@ -143,3 +144,16 @@ def test_drill_that_exceeds_the_limit_of_pgbr_home_fails_without_blaming_the_bac
     status, found, error = proof(drills.take(backup))
     assert (status, found) == ("failed", None)
     assert "PGBR_HOME_MAX_BYTES" in (error or "")
+
+
+def test_drill_passes_with_an_older_pg_restore_than_the_backups_pg_dump(
+    drills: Drills, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """pg_restore 14 turns a newer entry for the schema public into CREATE SCHEMA if it omits owners."""
+    restores = drills.restores
+    monkeypatch.setattr(binaries, "discover_toolsets", lambda *_: [servers.toolset(15)])
+    backup = drills.backup(make_source(14, "CREATE TABLE orders (n int)"))
+    monkeypatch.setattr(binaries, "discover_toolsets", lambda *_: [servers.toolset(14)])
+    at = restores.at(servers.get(14), restores.name())
+    row = restores.finish(enqueue_drill(backup, by=restores.backups.user, at=at))
+    assert proof(row) == ("completed", "proven", None)
