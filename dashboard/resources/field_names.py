@@ -19,7 +19,16 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
     },
     **{
         flag: flag.replace("-", "_")
-        for flag in ("mode", "preset", "staged", "into", "at", "slot-dropped", "allow-unlimited-wal")
+        for flag in (
+            "mode",
+            "preset",
+            "staged",
+            "into",
+            "at",
+            "slot-dropped",
+            "allow-unlimited-wal",
+            "accept",
+        )
     },
 }
 REQUEST_FIELDS["allow-unencrypted"] = "allow_unencrypted"

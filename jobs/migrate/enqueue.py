@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
@@ -21,6 +21,7 @@ from jobs.models import Database, MigrationJob
 from jobs.models.base import Queue
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
+from jobs.restore.acceptance import accepted_risks
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.token_limits import require_allowed_target
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -44,6 +45,7 @@ class MigrationOrder:
     dump_flags: Mapping[str, Any] = field(default_factory=dict)
     restore_flags: Mapping[str, Any] = field(default_factory=dict)
     staged: bool = False
+    accept: Sequence[str] = ()
 
 
 @transaction.atomic
@@ -71,6 +73,8 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
         payload["flags"] = flags | {"restore": flags["restore"] | {NEEDS_NEW_WORKER: True}}
     payload |= _endpoint_payload("source", order.source, source)
     payload |= _endpoint_payload("target", order.target, target)
+    accepted = accepted_risks(order.accept)
+    payload |= accepted
     needs = dump_needs(order.source) if isinstance(order.source, Database) else []
     needs.append(target_need(owner.pk, target, order.target_name))
     job_id = enqueue(Queue.MIGRATION, owner.pk, payload, **need_columns(needs))
@@ -84,7 +88,9 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
         **_endpoint_columns("target", order.target, payload),
     )
     subject = order.target if isinstance(order.target, Database) else MigrationJob(id=job_id)
-    record_action(by, "migrate", subject, job=str(job_id), mode=order.mode, target=order.target_name)
+    record_action(
+        by, "migrate", subject, job=str(job_id), mode=order.mode, target=order.target_name, **accepted
+    )
     return job_id
 
 

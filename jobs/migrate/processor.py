@@ -151,7 +151,7 @@ def _run_migration(
             yield earlier
             return
         require_repeatable(request.row, contents, preflight)
-        prepare_target(lock, preflight, spec, directory)
+        prepare_target(lock, preflight, spec, directory, control.risks)
         loader = ArchiveLoader(contents, preflight.flags, request.mode, preflight.plan, lock, control, None)
         loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
         pipe.attach(loader, preflight)

@@ -16,6 +16,7 @@ from django.utils import timezone
 from jobs.kinds import JobKind, find_kind
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.dump.scope import PHYSICAL, Scope, scope_of
 
 
@@ -148,9 +149,14 @@ class WritingRow(HistoryRow):
     failed_statements = models.IntegerField(
         default=0, db_default=0, help_text="Statements that the target rejected."
     )
+    risks = models.JSONField(null=True, help_text="The risks that the job found, accepted or not.")
 
     class Meta:
         abstract = True
+
+    @property
+    def found_risks(self) -> list[FoundRisk]:
+        return [FoundRisk.from_dict(risk) for risk in self.risks or ()]
 
     @property
     def uses_undo_tables(self) -> bool:

@@ -23,7 +23,15 @@ from pgbr.util.private_text import hide
 TARGET_CHANGED_WARNING = (
     "Some or all of its changes to the target may have been committed. Inspect the target first."
 )
-WITH_MESSAGES = ("log", "warnings", "progress", "repair", "recovery", "source_writes")  # history columns
+WITH_MESSAGES = (
+    "log",
+    "warnings",
+    "progress",
+    "repair",
+    "recovery",
+    "source_writes",
+    "risks",
+)  # history columns
 
 
 def start(job: QueueRow) -> None:

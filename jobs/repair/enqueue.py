@@ -39,6 +39,7 @@ from jobs.repair.orders.source import OldState, Period, Source, Transactions
 from jobs.repair.previews import stored
 from jobs.repair.sources.from_transaction.changes import require_recoverable
 from jobs.repair.sources.from_transaction.target import require_streamed_target
+from jobs.restore.acceptance import accepted_risks
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
@@ -81,6 +82,8 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
     conninfo = conninfo_for(database)
     for one in _data_sources(source):
         refuse_unscrubbed(conninfo, order.target_name, one, database.user_id)
+    accepted = accepted_risks(order.accept)
+    payload |= accepted
     need = target_need(database.user_id, conninfo, order.target_name)
     needs = need_columns([] if order.replays_unlocked else [need])
     with transaction.atomic():
@@ -99,7 +102,9 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
         if order.origin:
             stored.put_origin(job_id, order.origin)
         action = "preview repair" if order.mode == PREVIEW else "repair"
-        record_action(by, action, source.server or database, job=str(job_id), target=order.target_name)
+        record_action(
+            by, action, source.server or database, job=str(job_id), target=order.target_name, **accepted
+        )
     return job_id
 
 

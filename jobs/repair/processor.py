@@ -36,6 +36,7 @@ from jobs.repair.sources.from_transaction.changes import transaction_changes
 from jobs.repair.sources.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.sources.source_reader import Origin, SourceReader, recover_states
 from jobs.restore.apply import note_target_unchanged
+from jobs.restore.preflight.finding import record_risks
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock, lock_target
@@ -153,7 +154,7 @@ class _Run:
             _, findings = check_target(
                 self.order, lock.conninfo, lock.any_session, lock.inside, self.folder, read
             )
-        if blockers := blocking_findings(findings):
+        if blockers := blocking_findings(record_risks(findings, self.control.risks)):
             raise JobFailed(" ".join(finding.text for finding in blockers))
         read(partial(stored.require_reliable_preview, self.order.preview_id))
         refuse_unrecorded(lock, read(partial(refuse_repeat, self.row)))

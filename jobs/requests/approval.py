@@ -18,6 +18,7 @@ from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder
 from jobs.restore.preflight.run import sort_by_severity
 from jobs.restore.sequence_check import NOTHING_TO_ADVANCE
+from jobs.risks.table import read_accepted
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 from pgbr.util.text import format_bytes, pluralize
 
@@ -77,7 +78,9 @@ class Checked(Generic[Order]):
 
 def check_order(order: Order, *, by: User) -> Checked[Order]:
     """Run the pre-flight check, which can take a minute, and set the default mode if the order has none."""
+    accepted = read_accepted(order.accept)
     result = _run_check(order, by)
+    result = replace(result, findings=[finding.accepting(accepted) for finding in result.findings])
     mode = order.mode or result.suggested_mode
     flags = order.restore_flags if isinstance(order, MigrationOrder) else order.flags
     if flags.get("advance_sequences") and mode in ("new", "empty"):  # The user asked for it.

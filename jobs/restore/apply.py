@@ -227,7 +227,9 @@ def _load_and_promote(
         if destination.via_swap:  # Otherwise the load is committed, and it is too late to stop.
             reissued = spec.sequences.compare(destination.conninfo.dbname) if spec.sequences else []
             control.check()
-            save_history(job, control, warnings=[*loader.warnings, *reissued])  # for `resume_after_swap`
+            control.risks.decide()
+            # `resume_after_swap` needs these.
+            save_history(job, control, warnings=[*loader.warnings, *reissued], **control.risks.columns())
         loader.phase = "changing names" if destination.via_swap else "done"
         columns = destination.promote()
         if spec.sequences:

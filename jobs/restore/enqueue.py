@@ -25,6 +25,7 @@ from jobs.models.history import Status
 from jobs.models.storage import CopyState
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
+from jobs.restore.acceptance import accepted_risks
 from jobs.restore.target_server import names
 from jobs.restore.target_server.protection import protected_by_address
 from jobs.restore.token_limits import require_allowed_target
@@ -41,7 +42,7 @@ class RestoreOrder:
     """A request to restore `backup` or `upload` into the database `target_name`.
 
     The restore uses the server and credentials of `database`. `mode` is one of `MODES`, and `flags` are those
-    of `RestoreFlags`. `keys` are private keys for an encrypted source.
+    of `RestoreFlags`. `keys` are private keys for an encrypted source. `accept` names accepted risks.
     """
 
     database: Database
@@ -51,6 +52,7 @@ class RestoreOrder:
     backup: BackupJob | None = None
     upload: Upload | None = None
     keys: Sequence[str] = field(default=(), repr=False)
+    accept: Sequence[str] = ()
 
 
 @transaction.atomic
@@ -75,12 +77,16 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
         "mode": order.mode,
         "flags": flags.for_new_job(order.mode).to_dict(),
     } | _source_payload(order, by)
+    accepted = accepted_risks(order.accept)
+    payload |= accepted
     needs = need_columns([target_need(order.database.user_id, conninfo, order.target_name)])
     # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
     job_id = enqueue(
         Queue.RESTORE, order.database.user_id, payload, sealed_key=encrypt("\n".join(order.keys)), **needs
     )
-    record_action(by, "restore", order.database, job=str(job_id), mode=order.mode, target=order.target_name)
+    record_action(
+        by, "restore", order.database, job=str(job_id), mode=order.mode, target=order.target_name, **accepted
+    )
     return job_id
 
 

@@ -18,7 +18,7 @@ from jobs.restore.preflight.children import check_children
 from jobs.restore.preflight.column_versions import plan_column_versions
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.extensions import plan_extensions
-from jobs.restore.preflight.finding import Finding, Forecast
+from jobs.restore.preflight.finding import Finding, Forecast, record_risks
 from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
 from jobs.restore.preflight.money import FormatCheck
@@ -45,6 +45,7 @@ from jobs.restore.target_server.settings_plan import SettingsPlan, plan_settings
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets, toolsets_for
+from jobs.runtime.risk_log import RiskLog
 from jobs.runtime.scratch import RESERVE_BYTES, free_bytes
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session
@@ -302,16 +303,21 @@ def run_locked_preflight(
         if spec.flags.missing_roles == "create":
             roles.scan(math.inf)
         with lock.session_group.query_limits():
-            return run_preflight(lock.conninfo, lock.name, session, lock.inside, spec, folder, read, roles)
+            result = run_preflight(lock.conninfo, lock.name, session, lock.inside, spec, folder, read, roles)
+    result.findings = record_risks(result.findings, control.risks)
+    return result
 
 
-def prepare_target(lock: TargetLock, preflight: PreflightResult, spec: RestoreSpec, folder: Path) -> None:
+def prepare_target(
+    lock: TargetLock, preflight: PreflightResult, spec: RestoreSpec, folder: Path, risks: RiskLog
+) -> None:
     """Prepare a checked restore: create missing roles if requested, and write pg_restore's list file.
 
-    Raises `JobFailed` with all blocking findings if there are any.
+    Raises `JobFailed` with all blocking findings if there are any, or else for the risks that stop the job.
     """
     if blockers := blocking_findings(preflight.findings):
         raise JobFailed(" ".join(_format_finding(finding) for finding in blockers))
+    risks.decide()
     lasting = (one for one in preflight.findings if one.level == "warn" and not isinstance(one, Forecast))
     preflight.warnings += map(_format_finding, lasting)
     if preflight.roles is not None:

@@ -152,7 +152,7 @@ def prepare_restore(
     if earlier := recover_committed(lock, request.row, contents, preflight):
         return earlier
     require_repeatable(request.row, contents, preflight)
-    prepare_target(lock, preflight, spec, folder)
+    prepare_target(lock, preflight, spec, folder, control.risks)
     # An in-place table restore drops nothing, even with --clean.
     flags = replace(preflight.flags, clean=False, if_exists=False) if preflight.tables else preflight.flags
     loader = ArchiveLoader(contents, flags, request.mode, preflight.plan, lock, control, stored.size)

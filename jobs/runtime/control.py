@@ -12,6 +12,7 @@ from django.db.utils import Error
 
 from jobs.metadata import connections
 from jobs.runtime.progress_state import ProgressState
+from jobs.runtime.risk_log import RiskLog
 from pgbr.postgres.client.errors import ToolFailed
 from pgbr.util.threads import in_background
 
@@ -41,7 +42,7 @@ class JobControl:
 
     `require_claim` checks with the queue that this worker still holds the job. It is None for work that is
     not a queued job. `why` is the reason for the stop, or None if none was requested. `progress` is shared by
-    the threads that report on the job.
+    the threads that report on the job. `risks` collects the harm that it finds.
     """
 
     def __init__(self, require_claim: Callable[[], None] | None = None) -> None:
@@ -51,6 +52,7 @@ class JobControl:
         self._shutting_down = threading.Event()
         self.why: Stop | None = None
         self.progress = ProgressState()
+        self.risks = RiskLog()
         self._killers: list[Callable[[], None]] = []
 
     def stop(self, why: Stop) -> None:

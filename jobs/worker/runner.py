@@ -19,6 +19,7 @@ from jobs.runtime.errors import first_line, is_transient
 from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, VerdictUnknown, processor_for
 from jobs.runtime.private_details import with_details
 from jobs.runtime.progress_state import blocking_message
+from jobs.runtime.risk_log import RiskLog
 from pgbr.util.private_text import hide, shorten
 
 # How many times a worker that is shutting down tries to write a result during a database outage.
@@ -34,6 +35,8 @@ class JobRun:
     def __init__(self, job: Job) -> None:
         self.job = job
         self.control = JobControl(partial(finish.require_claim, job))
+        if isinstance(job.payload, dict):
+            self.control.risks = RiskLog(job.payload.get("accept", ()))
         self._attempts_left = SHUTDOWN_WRITE_ATTEMPTS
         self._started = time.monotonic()
         self._size: int | None = None
@@ -73,6 +76,7 @@ class JobRun:
             log.warning("failed: %s", public, extra=self._end_fields("failed", public))
             warn = not isinstance(failure, FailedAtTarget)
             values = with_details(failure.values, str(failure)) | {"transient": is_transient(failure)}
+            values |= self.control.risks.columns()
             return partial(finish.fail, self.job, str(failure), warn=warn, **values)
         except Exception as error:
             summary = shorten(f"{type(error).__name__}: {first_line(error)}", MAX_EXCEPTION_LENGTH)
@@ -91,7 +95,8 @@ class JobRun:
         processor = processor_for(self.job.queue, self.job.payload)
         with processor.work(self.job, self.control) as outcome:
             self._size = outcome.columns.get("size")
-            self._write(partial(finish.complete, self.job, outcome.also, **with_details(outcome.columns)))
+            columns = with_details(outcome.columns) | self.control.risks.columns()
+            self._write(partial(finish.complete, self.job, outcome.also, **columns))
 
     def _end_fields(self, event: str, error: str | None = None) -> dict[str, Any]:
         """Return the log fields of a job's last line, with its duration in seconds and its size in bytes."""

@@ -36,6 +36,7 @@ from jobs.pitr.wal.upload_interval import extra_lag, request_upload
 from jobs.pitr.windows import RecoveryPlan, plan_recovery, usable_bases
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
+from jobs.restore.acceptance import accepted_risks
 from jobs.restore.check import CheckResult, add_queue_warning
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.preflight.finding import Finding
@@ -71,6 +72,7 @@ class RecoveryOrder:
     flags: Mapping[str, Any] = field(default_factory=dict)
     keys: Sequence[str] = field(default=(), repr=False)
     time_warnings: Sequence[str] = ()
+    accept: Sequence[str] = ()
 
     @property
     def source_name(self) -> str:
@@ -130,6 +132,8 @@ def enqueue_recovery(order: RecoveryOrder, *, by: User) -> UUID:
         "source_name": order.description,
     }
     payload = columns | {"pitr_server_id": str(order.server.id), "database_id": str(order.database.id)}
+    accepted = accepted_risks(order.accept)
+    payload |= accepted
     needs = need_columns([target_need(order.database.user_id, conninfo, order.target_name)])
     recovery = describe_request(order.server, order.source_name, order.at, order.point)
     with transaction.atomic():
@@ -138,7 +142,15 @@ def enqueue_recovery(order: RecoveryOrder, *, by: User) -> UUID:
         RestoreJob.objects.create(
             id=job_id, user=owner, database=order.database, recovery=recovery, **columns
         )
-        record_action(by, "restore", order.server, job=str(job_id), mode=order.mode, target=order.target_name)
+        record_action(
+            by,
+            "restore",
+            order.server,
+            job=str(job_id),
+            mode=order.mode,
+            target=order.target_name,
+            **accepted,
+        )
     return job_id
 
 

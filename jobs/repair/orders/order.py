@@ -54,6 +54,7 @@ class RepairOrder:
     previewed: RepairReport | None = None
     added_selections: tuple[RepairSelection, ...] = ()
     origin: Origin | None = None
+    accept: Sequence[str] = ()
 
     @property
     def pending_selections(self) -> list[RepairSelection]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Literal
+
+from jobs.risks.found import FoundRisk
+from jobs.runtime.risk_log import RiskLog
 
 LevelName = Literal["stop", "warn", "ok"]
 
@@ -29,6 +33,18 @@ class Finding:
     title: str
     detail: str = ""
     remedy: str = ""
+    risk: FoundRisk | None = None
+
+    @classmethod
+    def of_risk(cls, risk: FoundRisk) -> Finding:
+        """Return the finding that shows a risk. It blocks the job if the risk stops it."""
+        return cls("stop" if risk.stops else "warn", risk.message, remedy=risk.advice, risk=risk)
+
+    def accepting(self, names: Collection[str]) -> Finding:
+        """Return the finding as it is for a user who accepts these risks."""
+        if self.risk and self.risk.name in names:
+            return Finding.of_risk(replace(self.risk, accepted=True))
+        return self
 
     @property
     def text(self) -> str:
@@ -43,3 +59,14 @@ class Forecast(Finding):
 
 class LaterRows(Forecast):
     """A finding about the rows that were added after the source's time, which a restore removes."""
+
+
+def record_risks(findings: Iterable[Finding], log: RiskLog) -> list[Finding]:
+    """Move the risks among a worker's findings to the job's log, and return the other findings."""
+    others = []
+    for finding in findings:
+        if finding.risk:
+            log.add(finding.risk)
+        else:
+            others.append(finding)
+    return others

@@ -1,0 +1,5 @@
+"""The other risks."""
+
+from jobs.risks.risk import Risk
+
+ROWS: tuple[Risk, ...] = ()
