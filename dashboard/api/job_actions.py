@@ -10,7 +10,7 @@ from pydantic import BaseModel, Field
 from dashboard.api.errors import require_confirmation
 from dashboard.api.jobs import start_job
 from dashboard.api.requests import caller
-from dashboard.api.schemas import Job, RequestBody, SourceWrites, Time
+from dashboard.api.schemas import Accept, Job, RequestBody, SourceWrites, Time
 from jobs import services
 from jobs.errors import Conflict
 from jobs.history.listing import find_job
@@ -25,6 +25,10 @@ router = Router(tags=["Jobs"])
 
 class Confirmation(RequestBody):
     confirm: str | None = Field(None, description="The job's `target_database`.")
+
+
+class RerunRequest(Confirmation):
+    accept: Accept = []
 
 
 class UndoOptions(RequestBody):
@@ -76,15 +80,15 @@ def cancel_job(request: HttpRequest, id: UUID) -> JsonResponse:
 
 
 @router.post("/jobs/{id}/rerun", response={202: Job}, url_name="rerun-job")
-def rerun_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
+def rerun_job(request: HttpRequest, id: UUID, body: RerunRequest) -> JsonResponse:
     """Queue a new job with the settings of a finished one. One that changes data needs `confirm`."""
 
     def create() -> UUID:
         try:
-            return services.rerun_job(id, by=caller(request))
+            return services.rerun_job(id, by=caller(request), accept=body.accept)
         except Unconfirmed as error:
             require_confirmation(body.confirm, error.name, f"{error.what}.")
-            return services.rerun_job(id, by=caller(request), confirmed=True)
+            return services.rerun_job(id, by=caller(request), accept=body.accept, confirmed=True)
 
     return start_job(request, create)
 

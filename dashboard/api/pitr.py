@@ -328,4 +328,4 @@ def _check_recovery(user: User, body: RecoveryRequest) -> Reviewed:
             by=user,
             notify=notes.append,
         )
-        return check_order(order, by=user), notes
+        return check_order(order, by=user).accepting(body.accept), notes

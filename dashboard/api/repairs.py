@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field, create_model
 from dashboard.api.errors import value_of
 from dashboard.api.requests import caller
 from dashboard.api.restores import WRITE_ONLY, Reviewed, backup_in, require_one, start_checked
-from dashboard.api.schemas import Job, RequestBody, Time, options_schema
+from dashboard.api.schemas import Accept, Job, RequestBody, Time, options_schema
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
 from jobs.errors import InvalidValue
@@ -76,6 +76,7 @@ class ApplyRequest(RequestBody):
         json_schema_extra=WRITE_ONLY,
     )
     confirm: str | None = Field(None, description="The target's name on its server. A preview needs none.")
+    accept: Accept = []
 
 
 class RepairRequest(ApplyRequest):
@@ -151,7 +152,7 @@ def apply_repair(request: HttpRequest, id: UUID, body: ApplyRequest) -> JsonResp
     def check() -> Reviewed:
         user = caller(request)
         order = repair.build_apply(find_repair(user, id), _choices(body), by=user)
-        return check_order(order, by=user), []
+        return check_order(order, by=user).accepting(body.accept), []
 
     with in_options():
         return start_checked(request, body.confirm, check)
@@ -220,4 +221,5 @@ def _check_repair(user: User, body: RepairRequest) -> Reviewed:
         replay=body.options.replay,
     )
     lookups = Lookups(find_backup, find_own_server, resolve_time, notes.append)
-    return check_order(build_repair(named, into, choices, lookups, by=user), by=user), notes
+    order = build_repair(named, into, choices, lookups, by=user)
+    return check_order(order, by=user).accepting(body.accept), notes

@@ -15,7 +15,7 @@ from dashboard.api.backups import find_backup
 from dashboard.api.errors import options_in, require_confirmation, value_of
 from dashboard.api.jobs import start_job
 from dashboard.api.requests import caller
-from dashboard.api.schemas import Id, Job, RequestBody, options_schema
+from dashboard.api.schemas import Accept, Id, Job, RequestBody, options_schema
 from dashboard.api_errors import ApiError
 from jobs import services
 from jobs.access.roles import visible_to
@@ -56,6 +56,7 @@ class TargetRequest(RequestBody):
     confirm: str | None = Field(
         None, description="The target's name on its server. The modes replace and existing require it."
     )
+    accept: Accept = []
 
 
 class StoredSourceRequest(TargetRequest):
@@ -97,6 +98,7 @@ class Finding(BaseModel):
     title: str
     detail: str
     remedy: str
+    risk: dict[str, Any] | None = Field(description="If it is a risk, its `name`, `objects` and `count`.")
 
 
 class Check(BaseModel):
@@ -181,7 +183,7 @@ def _check_restore(user: User, body: RestoreRequest) -> Reviewed:
         require_key(source, keys)
     with options_in("options"):
         order = build_restore(source, into, choices_in(body, keys))
-        return check_order(order, by=user), [note] if note else []
+        return check_order(order, by=user).accepting(body.accept), [note] if note else []
 
 
 def _find_source(user: User, body: RestoreRequest) -> tuple[BackupJob | Upload, str]:
@@ -210,7 +212,7 @@ def _check_migration(user: User, body: MigrationRequest) -> Reviewed:
         migration_dump_flags(dump, staged=body.staged)
     with options_in("options"):
         order = build_migration(source, target, choices_in(body), dump, staged=body.staged, by=user)
-        return check_order(order, by=user), source_notes + target_notes
+        return check_order(order, by=user).accepting(body.accept), source_notes + target_notes
 
 
 def _endpoint(user: User, body: MigrationRequest, side: str) -> tuple[Database | str, list[str]]:

@@ -18,6 +18,7 @@ Id = Annotated[str, WithJsonSchema({"type": "string", "format": "uuid"})]
 Time = Annotated[str, WithJsonSchema({"type": "string", "format": "date-time"})]
 JobQueue = Literal["backup", "restore", "migration"]
 JobStatus = Literal["pending", "running", "completed", "failed", "cancelled"]
+Accept = Annotated[list[str], Field(description="The names of the risks to go ahead with.")]
 
 
 class RequestBody(BaseModel):

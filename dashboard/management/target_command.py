@@ -10,8 +10,9 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.management import text
+from dashboard.management.accepting import AcceptingCommand
 from dashboard.management.arguments import add_options, given_options, read_keys
-from dashboard.management.base import JobCommand, add_yes_option, format_details
+from dashboard.management.base import add_yes_option, format_details
 from dashboard.management.results import format_result
 from jobs.history.listing import JobView
 from jobs.requests.approval import NotConfirmed, Order, check_order
@@ -37,7 +38,7 @@ MODE_HELP = (
 )
 
 
-class TargetCommand(JobCommand):
+class TargetCommand(AcceptingCommand):
     """A command whose job writes to a target database."""
 
     restore_fields: Sequence[Field] = RESTORE_FIELDS
@@ -69,7 +70,7 @@ class TargetCommand(JobCommand):
 
         Ask for confirmation if the mode can destroy data. With --check, print the findings and exit.
         """
-        checked = check_order(order, by=user)
+        checked = check_order(order, by=user).accepting(options["accept"])
         result, mode, name = checked.result, checked.order.mode, order.target_name
         if options["check"]:
             if options["json"]:
@@ -78,7 +79,10 @@ class TargetCommand(JobCommand):
                 self.print_line(text.printable(f"{mode or 'no mode'}: {checked.target}"))
                 for finding in result.findings:
                     self.print_line(f"  {finding.level:<5} {text.printable(finding.text)}")
+                if advice := self.accepting_advice(checked):
+                    self.print_line(text.printable(advice))
             raise SystemExit(1 if result.stops else 0)
+        self.refuse_risks(checked)
         self._printed_warnings = [] if result.stops else result.warnings
         for warning in self._printed_warnings:
             self.print_notice(f"warning: {text.printable(warning)}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -12,8 +13,9 @@ from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
 from jobs.catalog.expired_runs import refuse_expired
 from jobs.errors import ConfirmationRequired, Conflict, NotFound
-from jobs.models import HistoryRow, WritingRow
+from jobs.models import HistoryRow, QueuedJob, WritingRow
 from jobs.models.history import HISTORY
+from jobs.restore.acceptance import accepted_risks
 from pgbr.invocation import command
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
@@ -31,11 +33,12 @@ class Unconfirmed(ConfirmationRequired):
 
 
 @transaction.atomic
-def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
+def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False, accept: Sequence[str] = ()) -> UUID:
     """Enqueue a new job with the payload of a finished one, and return its id.
 
-    `confirmed` means that the user has agreed to replace or change the target again. Raise `NotFound`,
-    `Unconfirmed` or `ServiceError`.
+    `confirmed` means that the user has agreed to replace or change the target again. The new job accepts
+    only the risks in `accept`, and none of the earlier job's. Raise `NotFound`, `Unconfirmed` or
+    `ServiceError`.
     """
     require_role(by, Role.OPERATOR)
     row = _find_history_row(job_id, by)
@@ -44,7 +47,12 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
     if isinstance(row, WritingRow) and row.mode in DESTRUCTIVE_MODES and not confirmed:
         raise Unconfirmed(row)
     new: UUID = import_string(row.kind.rerun)(row, by=by)
-    record_action(by, "rerun", row, job=str(new))
+    accepted = accepted_risks(accept)
+    if accepted:  # No worker sees the job before this transaction commits.
+        job = QueuedJob.objects.get(id=new)
+        job.payload |= accepted_risks([*job.payload.get("accept", ()), *accept])
+        job.save(update_fields=["payload"])
+    record_action(by, "rerun", row, job=str(new), **accepted)
     return new
 
 

@@ -16,7 +16,7 @@ from jobs.access.secrets import decrypt, encrypt
 from jobs.databases.admission_rules import dump_needs, target_need
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.errors import ServiceError
-from jobs.migrate.processor import NEEDS_NEW_WORKER, migration_dump_flags, option_problems
+from jobs.migrate.processor import migration_dump_flags, option_problems
 from jobs.models import Database, MigrationJob
 from jobs.models.base import Queue
 from jobs.queue.admission import need_columns
@@ -26,7 +26,7 @@ from jobs.restore.enqueue import refuse_protected, require_visible, validate_tar
 from jobs.restore.token_limits import require_allowed_target
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags
-from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER, RestoreFlags
 
 
 @dataclass(frozen=True)
@@ -69,8 +69,8 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     require_allowed_target(by, target, order.target_name, order.mode)
     refuse_protected(target, order.target_name)
     payload = {"mode": order.mode, "target_name": order.target_name, "flags": flags}
-    if flags["restore"].get("advance_sequences"):
-        payload["flags"] = flags | {"restore": flags["restore"] | {NEEDS_NEW_WORKER: True}}
+    # Writes to the source are a risk in every mode.
+    payload["flags"] = flags | {"restore": flags["restore"] | {NEEDS_NEW_WORKER: True}}
     payload |= _endpoint_payload("source", order.source, source)
     payload |= _endpoint_payload("target", order.target, target)
     accepted = accepted_risks(order.accept)

@@ -51,9 +51,6 @@ EXISTING_JOBS_MESSAGE = (
     "`--jobs`: With `--mode existing`, parallel jobs require a staged migration (`--staged`)."
 )
 MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
-# A worker of 1.5.0 would ignore `advance_sequences` in a migration. It fails a job whose payload also has
-# this unknown restore option, before it changes anything.
-NEEDS_NEW_WORKER = "needs_a_worker_of_pgbr_2"
 
 
 @dataclass(frozen=True)
@@ -244,11 +241,8 @@ def _load_request(job: Job) -> MigrationRequest:
     mode, name = parse_target(payload)
     row = MigrationJob.objects.select_related("user").get(id=job.id)
     staged = flags.get("staged") is True
-    options = flags.get("restore", {})
-    if isinstance(options, dict):
-        options = {name: value for name, value in options.items() if name != NEEDS_NEW_WORKER}
     try:
-        restore = RestoreFlags.from_dict(options)
+        restore = RestoreFlags.from_dict(flags.get("restore", {}))
         dump = migration_dump_flags(flags.get("dump", {}), staged=staged)
         database, source = _resolve_endpoint(job, payload, row, "source")
         _, target = _resolve_endpoint(job, payload, row, "target")

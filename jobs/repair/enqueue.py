@@ -39,7 +39,7 @@ from jobs.repair.orders.source import OldState, Period, Source, Transactions
 from jobs.repair.previews import stored
 from jobs.repair.sources.from_transaction.changes import require_recoverable
 from jobs.repair.sources.from_transaction.target import require_streamed_target
-from jobs.restore.acceptance import accepted_risks
+from jobs.restore.acceptance import accepted_risks, require_checks
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
@@ -78,6 +78,7 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
     """
     row, database, source = _validate(order, by), order.database, order.source
     row.user = by if source.server and not database.user.is_superuser else database.user
+    row.flags = require_checks(row.flags, order.mode)
     payload = {name: getattr(row, name) for name in PAYLOAD_COLUMNS} | {"database_id": str(database.id)}
     conninfo = conninfo_for(database)
     for one in _data_sources(source):

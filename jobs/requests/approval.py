@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 from uuid import UUID
@@ -16,8 +17,9 @@ from jobs.repair.enqueue import check_repair, enqueue_repair
 from jobs.repair.orders.order import RepairOrder
 from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder
-from jobs.restore.preflight.run import sort_by_severity
+from jobs.restore.preflight.run import blocking_findings, sort_by_severity
 from jobs.restore.sequence_check import NOTHING_TO_ADVANCE
+from jobs.risks.found import FoundRisk
 from jobs.risks.table import read_accepted
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 from pgbr.util.text import format_bytes, pluralize
@@ -55,6 +57,23 @@ class Checked(Generic[Order]):
         size = "-" if facts.size_bytes is None else format_bytes(facts.size_bytes)
         return f"{target} ({size}, {pluralize(facts.tables, 'table')})"
 
+    @property
+    def risks(self) -> list[FoundRisk]:
+        """The risks that the check has found and the user has not accepted."""
+        found = (finding.risk for finding in self.result.findings)
+        return [risk for risk in found if risk and not risk.accepted]
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the job cannot start even if the user accepts its risks."""
+        return any(finding.risk is None for finding in blocking_findings(self.result.findings))
+
+    def accepting(self, names: Iterable[str]) -> Checked[Order]:
+        """Return this order with further accepted risks. Raise `InvalidValue` for an unknown name."""
+        accepted = read_accepted([*self.order.accept, *names])
+        findings = [finding.accepting(accepted) for finding in self.result.findings]
+        return Checked(replace(self.order, accept=accepted), replace(self.result, findings=findings), self.by)
+
     def approve(self, confirm: str | None) -> None:
         """Raise `Blocked`, or `NotConfirmed` if the mode is destructive and `confirm` is not the target."""
         if self.result.stops:
@@ -78,14 +97,12 @@ class Checked(Generic[Order]):
 
 def check_order(order: Order, *, by: User) -> Checked[Order]:
     """Run the pre-flight check, which can take a minute, and set the default mode if the order has none."""
-    accepted = read_accepted(order.accept)
     result = _run_check(order, by)
-    result = replace(result, findings=[finding.accepting(accepted) for finding in result.findings])
     mode = order.mode or result.suggested_mode
     flags = order.restore_flags if isinstance(order, MigrationOrder) else order.flags
     if flags.get("advance_sequences") and mode in ("new", "empty"):  # The user asked for it.
         result = replace(result, findings=sort_by_severity([*result.findings, NOTHING_TO_ADVANCE]))
-    return Checked(replace(order, mode=mode), result, by)
+    return Checked(replace(order, mode=mode), result, by).accepting(())
 
 
 def _run_check(order: AnyOrder, by: User) -> CheckResult:

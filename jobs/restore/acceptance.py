@@ -1,14 +1,23 @@
-"""The risks that a user accepts for a new job, as its payload and the audit log record them."""
+"""What a new job stores about risks: those that its user accepts, and that its worker must check them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from jobs.risks.table import read_accepted
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 
 def accepted_risks(names: Iterable[str]) -> dict[str, Any]:
-    """Return the entry with these names, if there are any. Raise `InvalidValue` for an unknown one."""
+    """Return the entry for a payload and the audit log, if any. Raise `InvalidValue` for an unknown name."""
     accepted = read_accepted(names)
     return {"accept": accepted} if accepted else {}
+
+
+def require_checks(options: Mapping[str, Any], mode: str) -> dict[str, Any]:
+    """Return restore options that a worker of 1.5.0 refuses, if the job changes existing data or roles."""
+    if mode in DESTRUCTIVE_MODES or options.get("missing_roles") == "create":
+        return {**options, NEEDS_NEW_WORKER: True}
+    return dict(options)

@@ -25,7 +25,7 @@ from jobs.models.history import Status
 from jobs.models.storage import CopyState
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.restore.acceptance import accepted_risks
+from jobs.restore.acceptance import accepted_risks, require_checks
 from jobs.restore.target_server import names
 from jobs.restore.target_server.protection import protected_by_address
 from jobs.restore.token_limits import require_allowed_target
@@ -75,7 +75,7 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
         "database_name": order.database.name,
         "target_name": order.target_name,
         "mode": order.mode,
-        "flags": flags.for_new_job(order.mode).to_dict(),
+        "flags": require_checks(flags.for_new_job(order.mode).to_dict(), order.mode),
     } | _source_payload(order, by)
     accepted = accepted_risks(order.accept)
     payload |= accepted

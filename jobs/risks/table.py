@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from jobs.errors import InvalidValue
 from jobs.risks import of_others, of_repairs, of_restores
 
+ACCEPT_HELP = "Go ahead although the job has this risk. A job that stops names its risks."
 RISKS = {risk.name: risk for risk in (*of_restores.ROWS, *of_repairs.ROWS, *of_others.ROWS)}
 
 

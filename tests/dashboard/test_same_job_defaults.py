@@ -14,6 +14,7 @@ from django.urls import reverse
 
 from jobs import services
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
 from tests.abuse.pages import Page
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.pages.conftest import browser
@@ -61,13 +62,15 @@ def test_restore_that_replaces_advances_sequences(superuser: User) -> None:
     in_python = partial(services.enqueue_restore, order, by=superuser)
 
     stored = stored_by_all(*interfaces(superuser, *restore(confirm=SHOP)), in_python)
-    assert stored["payload"]["flags"] == ADVANCES
+    assert stored["payload"]["flags"] == ADVANCES | {NEEDS_NEW_WORKER: True}
 
 
 def test_recovery_that_replaces_advances_sequences(superuser: User, placeholders: dict[str, str]) -> None:
     request = recovery(at=placeholders["$recent"], mode="replace", confirm=SHOP)
 
-    assert stored_by_all(*interfaces(superuser, *request))["row"]["flags"] == ADVANCES
+    assert stored_by_all(*interfaces(superuser, *request))["row"]["flags"] == ADVANCES | {
+        NEEDS_NEW_WORKER: True
+    }
 
 
 def test_migration_that_replaces_advances_sequences(superuser: User) -> None:

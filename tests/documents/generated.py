@@ -34,11 +34,12 @@ def main() -> None:
         DJANGO_SETTINGS_MODULE="pgbr.settings", DATABASE_URL="postgresql://unused.invalid/unused"
     )
     django.setup()
-    from tests.documents import bugs_page, cli_page, config_page, settings_page
+    from tests.documents import bugs_page, cli_page, config_page, risks_page, settings_page
 
     update(bugs_page.PAGE, bugs_page.table())
     update(cli_page.PAGE, cli_page.reference())
     update(config_page.PAGE, config_page.reference())
+    update(risks_page.PAGE, risks_page.tables())
     update(settings_page.PAGE, settings_page.reference())
 
 

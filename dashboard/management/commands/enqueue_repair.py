@@ -13,6 +13,7 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
+from dashboard.management.accepting import AcceptingCommand
 from dashboard.management.arguments import (
     add_options,
     backup_to_restore,
@@ -43,7 +44,7 @@ from pgbr.invocation import command
 from pgbr.postgres.restore.flags import RestoreFlags
 
 
-class Command(RowsCommand):
+class Command(AcceptingCommand, RowsCommand):
     help = "Revert a mistake or bring back rows, and keep all later writes."
     refuses_repeated_options = True
 
@@ -165,7 +166,8 @@ class Command(RowsCommand):
 
         Exit with the preview's result if it failed or found nothing to do.
         """
-        checked = check_order(replace(order, mode=PREVIEW), by=user)
+        checked = check_order(replace(order, mode=PREVIEW), by=user).accepting(options["accept"])
+        self.refuse_risks(checked)
         checked.approve(None)
         _require_worker()
         job_id = checked.enqueue(None)
@@ -181,7 +183,8 @@ class Command(RowsCommand):
         raise SystemExit(0)
 
     def _submit(self, order: RepairOrder, user: User, options: Mapping[str, Any]) -> UUID:
-        checked = check_order(order, by=user)
+        checked = check_order(order, by=user).accepting(options["accept"])
+        self.refuse_risks(checked)
         if not checked.result.stops:
             for warning in checked.result.warnings:
                 self.print_notice(f"warning: {printable(warning)}")
@@ -190,6 +193,7 @@ class Command(RowsCommand):
         except NotConfirmed as consequence:
             if not (options["yes"] or sys.stdin.isatty() or options["apply"]) and order.preview_id:
                 arguments = f"{shlex.quote(order.database.name)} --apply {order.preview_id} --yes"
+                arguments += "".join(f" --accept={name}" for name in checked.order.accept)
                 apply = f"{command('repair')} {arguments}{account_options(options)}"
                 raise Refused(f"{consequence}. To confirm, run `{apply}`.") from None
             self.confirm(options, str(consequence), order.target_name)

@@ -6,12 +6,13 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.management.base import JobCommand, add_yes_option
+from dashboard.management.accepting import AcceptingCommand
+from dashboard.management.base import add_yes_option
 from dashboard.management.ids import JOB_ID_HELP, resolve_id
 from jobs.history.rerun import Unconfirmed, rerun_job
 
 
-class Command(JobCommand):
+class Command(AcceptingCommand):
     help = "Start a new job with the same settings as an earlier one."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -23,8 +24,8 @@ class Command(JobCommand):
         user = self.acting_user(options)
         original = resolve_id(user, options["id"])
         try:
-            job_id = rerun_job(original, by=user)
+            job_id = rerun_job(original, by=user, accept=options["accept"])
         except Unconfirmed as error:
             self.confirm(options, error.what, error.name)
-            job_id = rerun_job(original, by=user, confirmed=True)
+            job_id = rerun_job(original, by=user, confirmed=True, accept=options["accept"])
         self.announce(job_id, user, options, f"Re-run of job {original} queued: {job_id}")

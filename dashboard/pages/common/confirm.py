@@ -12,6 +12,7 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 
 from dashboard.pages.common.views import render_page
+from jobs.risks.found import FoundRisk
 
 
 @dataclass(frozen=True)
@@ -22,7 +23,7 @@ class Confirmation:
     any reasons, the action is refused. `verb` is the button's label, `purpose` completes the sentence "Type
     <word> to", and `steps` explains any effects that are not obvious. `lost` and `kept` list what is
     deleted and what remains. `cannot` introduces the reasons in `blocked`, and `unchanged` is shown if the
-    user types something else.
+    user types something else. `risks` get a box each, to accept them.
     """
 
     title: str
@@ -31,6 +32,7 @@ class Confirmation:
     kept: list[str] = field(default_factory=list)
     blocked: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
+    risks: list[FoundRisk] = field(default_factory=list)
     verb: str = "Delete"
     purpose: str = "delete permanently"
     cannot: str = "This cannot be deleted now."

@@ -164,7 +164,8 @@ class HistoryAdmin(LongListAdmin[Row]):
     def rerun_and_show(self, request: HttpRequest, row: Row, *, confirmed: bool = False) -> HttpResponseBase:
         """Rerun a job and redirect to the new job's page, or back to this one with the error."""
         try:
-            job_id = rerun_job(row.pk, by=current_user(request), confirmed=confirmed)
+            accept = request.POST.getlist("accept")
+            job_id = rerun_job(row.pk, by=current_user(request), confirmed=confirmed, accept=accept)
         except USER_ERRORS as error:
             messages.error(request, with_labels(str(error)))
             return redirect(self.detail_url(row))

@@ -140,6 +140,7 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
     target = {
         "mode": _Control(MODE_LABEL, MODE_CHOICES),
         "preset": _Control("Preset", PRESET_LABELS),
+        "accept": _Control("Accept"),
         "as": _Control(TARGET_NAME_LABEL),
         "into": _Control("Database"),
         "key-file": _Control(PRIVATE_KEY_LABEL),

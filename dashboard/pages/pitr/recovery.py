@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -241,9 +240,15 @@ def _render_form(request: HttpRequest, server: PitrServer, form: RecoveryForm) -
 def _confirm_or_enqueue(request: HttpRequest, server: PitrServer, form: RecoveryForm) -> HttpResponseBase:
     checked = check_order(form.order(), by=current_user(request))
     order, asked = checked.order, request.POST.get("step") == "go"
+    is_wrong = False
     if asked:
-        with suppress(Blocked, NotConfirmed):  # The page shows the blockers, or asks for the name again.
-            job_id = checked.enqueue(request.POST.get("word"))
+        try:
+            job_id = checked.accepting(request.POST.getlist("accept")).enqueue(request.POST.get("word"))
+        except NotConfirmed:
+            is_wrong = True
+        except Blocked as error:
+            messages.error(request, with_labels(str(error), "recovery"))
+        else:
             secret_inputs.clear_secrets(request)
             return redirect("admin:jobs_restorejob_change", job_id)
     return render_site_page(
@@ -256,5 +261,6 @@ def _confirm_or_enqueue(request: HttpRequest, server: PitrServer, form: Recovery
         order=order,
         review=Review(order, form.moment, checked.result),
         fields=form.confirmed_values(order),
-        wrong=asked,
+        checked=checked,
+        wrong=is_wrong,
     )

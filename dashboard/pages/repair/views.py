@@ -152,6 +152,6 @@ def _title(transactions: int) -> str:
 
 
 def _enqueue(request: HttpRequest, checked: Checked[RepairOrder]) -> HttpResponseBase:
-    job_id = checked.enqueue(request.POST.get("word"))
+    job_id = checked.accepting(request.POST.getlist("accept")).enqueue(request.POST.get("word"))
     secret_inputs.clear_secrets(request)
     return redirect("admin:jobs_restorejob_change", job_id)

@@ -156,8 +156,8 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         return confirm_action(self, request, drop_copy_confirmation(row), do, back=page)
 
     def rerun_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
-        """Rerun the job. If it replaces or modifies data, first ask for the target's name again."""
-        if row.mode in DESTRUCTIVE_MODES:
+        """Rerun the job. If it replaces or modifies data, or has met risks, first ask again."""
+        if row.mode in DESTRUCTIVE_MODES or (row.kind.writes and row.risks):
             return redirect(self.url_name("again"), row.pk)
         return super().rerun_view(request, row)
 
@@ -367,6 +367,7 @@ def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
         title=f"Re-run the {_describe_job(row)}",
         word=row.target_name,
         steps=[f"The job writes to {target} again ({how}). {kept}".strip()],
+        risks=row.found_risks,
         verb="Re-run",
         purpose="re-run the job",
         cannot="This job cannot be re-run.",

@@ -35,6 +35,7 @@ from dashboard.pages.restore.forms import (
 from jobs.requests.approval import Checked, NotConfirmed, check_order
 from jobs.requests.build import Choices, read_choices
 from jobs.restore.check import CheckResult
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.restore.options import PRESET_LABELS
 
@@ -66,6 +67,8 @@ class PreflightDisplay:
     notes: list[str] = field(default_factory=list)
     wrong: bool = False
     needs_confirmation: bool = False
+    stops: bool = True  # whether the job cannot start even if the user accepts its `risks`
+    risks: list[FoundRisk] = field(default_factory=list)
 
     @property
     def findings(self) -> list[Any]:
@@ -79,10 +82,6 @@ class PreflightDisplay:
     @property
     def passed(self) -> list[Any]:
         return [finding for finding in self.findings if finding.level == "ok"]
-
-    @property
-    def stops(self) -> bool:
-        return self.check is None or self.check.stops
 
     @property
     def mode_description(self) -> str:
@@ -236,8 +235,10 @@ class BaseWizard(ABC):
 
     def _preflight_display(self, checked: Checked[Any]) -> PreflightDisplay:
         order, check = checked.order, checked.result
-        token = "" if check.stops else self._token(order)
+        token = "" if checked.is_blocked else self._token(order)
         found = PreflightDisplay(check, mode=order.mode, word=order.target_name, token=token)
+        found.stops = checked.is_blocked
+        found.risks = checked.risks
         found.details, found.command = self.summary_rows(order, check), self.command(order, check)
         found.effect, found.needs_confirmation = self.effect(order, check), checked.needs_confirmation
         return found
@@ -248,7 +249,8 @@ class BaseWizard(ABC):
             preflight.notes.append("The form changed, so the checks ran again. Review the results.")
             return None
         try:
-            return checked.enqueue(self.request.POST.get("word"))
+            accepted = checked.accepting(self.request.POST.getlist("accept"))
+            return accepted.enqueue(self.request.POST.get("word"))
         except NotConfirmed:
             preflight.wrong = True
         except USER_ERRORS as error:

@@ -36,7 +36,7 @@ from jobs.pitr.wal.upload_interval import extra_lag, request_upload
 from jobs.pitr.windows import RecoveryPlan, plan_recovery, usable_bases
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.restore.acceptance import accepted_risks
+from jobs.restore.acceptance import accepted_risks, require_checks
 from jobs.restore.check import CheckResult, add_queue_warning
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.preflight.finding import Finding
@@ -128,7 +128,7 @@ def enqueue_recovery(order: RecoveryOrder, *, by: User) -> UUID:
         "database_name": order.database.name,
         "target_name": order.target_name,
         "mode": order.mode,
-        "flags": flags.for_new_job(order.mode).to_dict(),
+        "flags": require_checks(flags.for_new_job(order.mode).to_dict(), order.mode),
         "source_name": order.description,
     }
     payload = columns | {"pitr_server_id": str(order.server.id), "database_id": str(order.database.id)}

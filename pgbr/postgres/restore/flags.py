@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 from psycopg.conninfo import make_conninfo
 
@@ -14,6 +15,8 @@ from pgbr.postgres.dumpfiles.script.policy import OMITTED_STATEMENTS
 from pgbr.postgres.options import AUTO, BaseFlags, Field, describe_option, option_arguments
 from pgbr.postgres.restore.options import PGBR_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 
+# A worker of 1.5.0 checks no risks. It fails a job that has this unknown option, before it changes anything.
+NEEDS_NEW_WORKER = "needs_a_worker_of_pgbr_2"
 PARALLEL_FORMATS = ("custom", "directory")
 # Descriptions of the switches that are on by default, for when they are turned off.
 DISABLED_LABELS = {
@@ -70,6 +73,12 @@ class RestoreFlags(BaseFlags):
     source_database: str = ""
     skip_unavailable_owners: bool = False
     advance_sequences: bool | None = None  # See `for_new_job`.
+
+    @classmethod
+    def from_dict(cls, values: object) -> Self:
+        if isinstance(values, Mapping):
+            values = {name: value for name, value in values.items() if name != NEEDS_NEW_WORKER}
+        return super().from_dict(values)
 
     def __post_init__(self) -> None:
         if str(self.jobs) == AUTO:  # Workers of the previous version accept only a number.

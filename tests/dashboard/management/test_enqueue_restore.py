@@ -148,7 +148,7 @@ def test_enqueue_restore_check_prints_preflight_results_and_queues_nothing(
     assert said.out.startswith(f"replace: {target.name} at 127.0.0.1:{target.server.port} (")
     (printed,) = call(*restore, "--json").objects
     assert (printed["stops"], printed["mode"], printed["target_name"]) == (False, "replace", target.name)
-    assert {"level", "title", "detail", "remedy"} == set(printed["findings"][0])
+    assert {"level", "title", "detail", "remedy", "risk"} == set(printed["findings"][0])
 
     stopped = call(*restore, "--mode", "new")
     assert stopped.code == 1

@@ -2,6 +2,7 @@
 
 import re
 
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
 from tests.dashboard.pages.forms import Form
 from tests.dashboard.pages.restore_pages import page_of
 from tests.dashboard.pages.restore_pages import shop as shop
@@ -21,7 +22,7 @@ def test_review_asks_only_for_the_name_and_starts_the_proposed_restore(shop):
     shop.client.post(shop.restore, Form(wrong).sent("go", word=shop.name))
     (job,) = shop.jobs()
     assert job.payload["mode"] == "existing"
-    assert job.payload["flags"] == {"tables": ["items"], "missing_roles": "create"}
+    assert job.payload["flags"] == {"tables": ["items"], "missing_roles": "create", NEEDS_NEW_WORKER: True}
 
 
 def test_change_opens_the_form_with_the_same_choices_and_recommends_no_other_mode(shop):

@@ -10,6 +10,7 @@ from django.test import Client
 
 from jobs.access.secrets import encrypt
 from jobs.models import BackupJob, Database, QueuedJob, Upload
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
 from pgbr.postgres.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS
 from tests.dashboard.pages.conftest import Belongings, stored_backup
 from tests.dashboard.pages.forms import Form
@@ -49,7 +50,7 @@ def test_confirming_the_target_name_queues_exactly_the_checked_restore(shop: Sho
     (job,) = shop.jobs()
     assert response.headers["Location"] == f"/admin/jobs/restorejob/{job.pk}/change/"
     wanted = {"mode": "replace", "target_name": shop.name, "backup_id": str(shop.backup.pk)}
-    assert job.payload["flags"] == {"advance_sequences": True}
+    assert job.payload["flags"] == {"advance_sequences": True, NEEDS_NEW_WORKER: True}
     assert {key: job.payload[key] for key in wanted} == wanted
     assert job.payload["database_id"] == str(shop.database.pk)
 
@@ -69,7 +70,9 @@ def test_changing_restore_options_after_the_checks_runs_the_checks_again(shop: S
     assert "the checks ran again" in page
     assert shop.jobs() == []
     shop.client.post(shop.restore, Form(page).sent("go", word=shop.name))
-    assert [job.payload["flags"] for job in shop.jobs()] == [{"no_owner": True, "advance_sequences": True}]
+    assert [job.payload["flags"] for job in shop.jobs()] == [
+        {"no_owner": True, "advance_sequences": True, NEEDS_NEW_WORKER: True}
+    ]
 
 
 def test_restore_form_queues_nothing_without_pre_flight_checks(shop: Shop) -> None:

@@ -1,0 +1,19 @@
+"""Generates the table of docs/risks.md."""
+
+from jobs.risks.risk import Effect
+from jobs.risks.table import RISKS
+from tests.workers import CHECKOUT
+
+PAGE = CHECKOUT / "docs" / "risks.md"
+TITLES = {Effect.STOPS: "Risks that stop a job", Effect.UNFINISHED: "Risks that leave a job unfinished"}
+
+
+def tables():
+    lines = []
+    for effect, title in TITLES.items():
+        lines += [f"## {title}", "", "| Name | Meaning | Remedy |", "|---|---|---|"]
+        for risk in RISKS.values():
+            if risk.effect == effect:
+                lines.append(f"| `{risk.name}` | {risk.meaning} | {risk.remedy} |")
+        lines.append("")
+    return "\n".join(lines)
