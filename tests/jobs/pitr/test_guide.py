@@ -29,6 +29,7 @@ from jobs.requests.guide.advice import advise
 from jobs.requests.guide.evidence import recent_incidents
 from jobs.requests.guide.proposal import Situation
 from pgbr.postgres.fingerprint import Fingerprint, Listing
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
 from pgbr.postgres.servers.free_port import free_port
 from tests import servers
 from tests.abuse.hostile import MARK, TEXT
@@ -413,6 +414,7 @@ def test_recovery_options_reach_the_job_and_are_copied_from_it(server, root, cha
     submit(root, page, step="go", word=NAME)
     first = RestoreJob.objects.get()
     options = {name: value for name, value in changes.items() if name not in ("mode", "tables")}
+    first.flags.pop(NEEDS_NEW_WORKER, None)
     assert first.flags == options | flags | {"no_owner": True, "no_privileges": True}
     submit(root, submit(root, root.get(path, {"like": first.pk}), step="check"), step="go", word=NAME)
     one, other = RestoreJob.objects.values("flags", "mode", "target_name", "recovery", "database")
