@@ -29,6 +29,7 @@ _DEFERRED = {
     "register": "jobs.databases.registration",
     "enqueue_drill": "jobs.drill.enqueue",
     "cancel_job": "jobs.history.cancel",
+    "find_job": "jobs.history.listing",
     "rerun_job": "jobs.history.rerun",
     "check_migration": "jobs.migrate.check",
     "MigrationOrder": "jobs.migrate.enqueue",
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from jobs.databases.registration import check_connection, register
     from jobs.drill.enqueue import enqueue_drill
     from jobs.history.cancel import cancel_job
+    from jobs.history.listing import find_job
     from jobs.history.rerun import rerun_job
     from jobs.migrate.check import check_migration
     from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
@@ -82,6 +84,7 @@ __all__ = [
     "enqueue_migration",
     "enqueue_restore",
     "find_database",
+    "find_job",
     "find_storage",
     "plan_backup",
     "record_action",

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 from uuid import UUID
 
 from django.http import HttpRequest, JsonResponse
@@ -37,7 +37,7 @@ class BackupRequest(RequestBody):
 
 class JobsQuery(PageQuery):
     queue: JobQueue | None = None
-    status: JobStatus | None = None
+    status: JobStatus | Literal["unfinished"] | None = None
     database: str | None = Field(None, description="The database's name in pgbr.")
 
 

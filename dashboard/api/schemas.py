@@ -204,6 +204,18 @@ class SourceWrites(BaseModel):
     message: str
 
 
+class JobRisk(BaseModel):
+    """A harm that a job found. It stops the job or leaves it unfinished."""
+
+    name: str
+    effect: Literal["stops", "unfinished"]
+    message: str
+    objects: list[str] = Field(description="The tables or roles concerned.")
+    count: int
+    remedy: str
+    accepted: bool
+
+
 class Job(BaseModel):
     """A job, as commands print it with `--json`."""
 
@@ -221,6 +233,8 @@ class Job(BaseModel):
     started_at: Time | None
     completed_at: Time | None
     failed_statements: int
+    unfinished: bool = Field(description="The job completed, but `risks` or failed statements are left.")
+    risks: list[JobRisk]
     proof: str | None = Field(description="The result of a drill: proven, partly or failed.")
     scope: str | None = Field(
         description="For a backup: full, schema_only, data_only, selected or base_backup."

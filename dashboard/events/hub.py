@@ -246,7 +246,8 @@ class Hub:
 
 def _parse_event(payload: str) -> tuple[int, JobEvent]:
     data = json.loads(payload)
-    return int(data["user"]), JobEvent(str(data["queue"]), str(data["event"]), str(data["id"]))
+    user_id = int(data["user"])
+    return user_id, JobEvent(str(data["queue"]), str(data["event"]), str(data["id"]), "unfinished" in data)
 
 
 # The process-wide hub

@@ -16,6 +16,7 @@ class JobEvent(NamedTuple):
     queue: str
     event: str
     id: str
+    unfinished: bool = False
 
 
 class StreamMessage(NamedTuple):

@@ -86,7 +86,10 @@ class EventStream:
 def encode_message(message: StreamMessage) -> bytes:
     if message.event is None:
         return f"id: {message.token}\nevent: refresh\ndata: {{}}\n\n".encode()
-    return f"id: {message.token}\ndata: {json.dumps(message.event._asdict())}\n\n".encode()
+    data = message.event._asdict()
+    if not message.event.unfinished:
+        del data["unfinished"]
+    return f"id: {message.token}\ndata: {json.dumps(data)}\n\n".encode()
 
 
 def close_db_connections() -> None:

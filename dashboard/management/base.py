@@ -1,8 +1,8 @@
 """Base classes for management commands: the acting user, output and exit codes.
 
 The exit code is 0 for success, 1 if a job failed or was cancelled, 2 for a usage error, an unknown name or
-a refused request, and 124 if --timeout ended the wait. With --json, stdout contains only JSON, one object per
-line.
+a refused request, 3 if a job is unfinished, and 124 if --timeout ended the wait. With --json, stdout contains
+only JSON, one object per line.
 
 Every command imports this module, so the code that follows and describes jobs is imported where it is used.
 """
@@ -38,6 +38,7 @@ from pgbr.postgres.client.errors import PgToolsError
 from pgbr.storage.base import StoreError
 from pgbr.system_checks import CONFIGURATION
 
+EXIT_UNFINISHED = 3
 EXIT_TIMED_OUT = 124  # The same as timeout(1).
 EXIT_INTERRUPTED, EXIT_PIPE_CLOSED = 130, 141  # What a shell reports for SIGINT and SIGPIPE.
 
@@ -175,7 +176,7 @@ class JobCommand(UserCommand):
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         """Print the job as JSON (--json), or its result (--wait), or a warning if its queue has no worker.
 
-        Exit with status 1 if the job failed or was cancelled.
+        Exit with status 1 if the job failed or was cancelled, and 3 if it left damage that nobody accepted.
         """
         from dashboard.management.results import no_worker_message
         from jobs.health.problems import live_workers
@@ -188,6 +189,8 @@ class JobCommand(UserCommand):
             self.print_notice(no_worker_message(view.queue))
         if view.ended and view.status != "completed":
             raise SystemExit(1)
+        if view.needs_attention:
+            raise SystemExit(EXIT_UNFINISHED)
 
 
 def account_options(options: Mapping[str, Any]) -> str:
@@ -222,7 +225,7 @@ def _migration_lines(migration: MigrationJob) -> Iterator[tuple[str, str]]:
 
     if method := recorded_method(migration):
         yield "method", method
-    if migration.source_writes and not migration.source_changed:  # Otherwise it is among the warnings.
+    if migration.source_writes and not migration.source_changed:  # Otherwise it is among the risks.
         yield "source", migration.source_writes["message"]
     if not obstacle(migration):
         switch = command(f"database switch-over {migration.id}")

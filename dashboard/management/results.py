@@ -12,6 +12,7 @@ from jobs.history.listing import JobView
 from jobs.models import PitrServer
 from jobs.models.history import Proof, Status
 from jobs.pitr.recovery.times import format_time as format_exact_time
+from jobs.risks.found import FoundRisk
 from jobs.runtime.summaries import is_access_report
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
@@ -44,9 +45,12 @@ def format_result(
         warnings = view.warnings
     if view.status != Status.COMPLETED:
         return printable(f"{view.status}: {view.error or 'no reason was recorded'}")
-    lines = [f"completed in {format_elapsed(view.started_at, view.completed_at)}"]
+    ending = "unfinished after" if view.unfinished else "completed in"
+    lines = [f"{ending} {format_elapsed(view.started_at, view.completed_at)}"]
     if view.failed_statements:
         lines[0] += f" with {view.problems}"
+    if view.subject.kind.writes:
+        lines += map(_format_risk, view.found_risks)
     lines += _format_backup(view)
     if view.recovery and view.recovery.get("stop_lsn"):
         last = view.recovery.get("last_commit_at")
@@ -74,6 +78,12 @@ def format_warning(warning: str) -> str:
     if is_access_report(warning):
         return "\n    ".join(map(escape_controls, warning.split("\n")))
     return printable(warning)
+
+
+def _format_risk(risk: FoundRisk) -> str:
+    """Return a completed job's risk, which is either accepted or left. Its remedy may have lines of SQL."""
+    text = "\n    ".join(map(escape_controls, risk.text.split("\n")))
+    return f"  {'accepted' if risk.accepted else 'left'} ({risk.name}): {text}"
 
 
 def _format_backup(view: JobView) -> list[str]:

@@ -49,6 +49,7 @@ from jobs.models.scope_queries import has_data, is_full, preferred_value
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
 from jobs.pitr.windows import usable_bases, windows_of
+from jobs.risks.unfinished import UNFINISHED, unfinished_sql
 from pgbr.version import fingerprint
 from schedules.health import health_by_schedule, lagging_copies
 from schedules.locks.status import database_locks
@@ -59,7 +60,7 @@ DATABASE_COLUMNS = (
     "restored_in", "proof", "preferred_proof",
 )  # fmt: skip
 DAY = timedelta(days=1)
-FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
+FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED, UNFINISHED)
 QUANTILES = {
     "job_duration_p50_seconds": 0.5,
     "job_duration_p95_seconds": 0.95,
@@ -69,13 +70,13 @@ STATE_LABELS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: 
 
 # Filtering on created_at lets the query use the same index as the job lists.
 LAST_DAY_SQL = """
-SELECT status, count(*) AS jobs,
+SELECT {status}, count(*) AS jobs,
     percentile_cont(%(quantiles)s) WITHIN GROUP (
         ORDER BY extract(epoch FROM completed_at - started_at)::double precision
     ) AS seconds
-FROM {table}
+FROM {table} AS job
 WHERE created_at >= now() - interval '1 day' AND status = ANY(%(ended)s) {condition}
-GROUP BY status
+GROUP BY 1
 """
 
 
@@ -233,12 +234,14 @@ def _last_day_metrics() -> Iterable[Metric]:
 
 def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
     """Return the number of jobs and the duration quantiles per final status, for the last 24 hours."""
-    ended = [status.value for status in FINAL_STATUSES]
+    ended = [str(status) for status in FINAL_STATUSES]
     params: dict[str, Any] = {"quantiles": list(QUANTILES.values()), "ended": ended}
     # A row history only shares the queue and the table of restores.
     condition = f"AND mode <> '{ROW_HISTORY}'" if table == RestoreJob._meta.db_table else ""
+    is_unfinished = "false" if table == BackupJob._meta.db_table else unfinished_sql("job")
+    final_status = f"CASE WHEN {is_unfinished} THEN '{UNFINISHED}' ELSE status END"
     with connection.cursor() as cursor:
-        cursor.execute(LAST_DAY_SQL.format(table=table, condition=condition), params)
+        cursor.execute(LAST_DAY_SQL.format(table=table, status=final_status, condition=condition), params)
         return {status: (number, seconds) for status, number, seconds in cursor.fetchall()}
 
 

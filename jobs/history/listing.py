@@ -24,12 +24,14 @@ from jobs.models.history import HISTORY, UNEXPIRED, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.storage import CopyState
 from jobs.queue.history import without_history
+from jobs.risks.found import FoundRisk
+from jobs.risks.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.runtime.summaries import JobSubject, format_problems, subject_of, warnings_of
 from pgbr.invocation import command
 from pgbr.storage.object_names import ENCRYPTED_SUFFIX
 from pgbr.util.text import iso_time
 
-UNFINISHED_STATUSES = {
+IN_QUEUE_STATUSES = {
     QueueStatus.PENDING.value: Status.PENDING.value,
     QueueStatus.ACTIVE.value: Status.RUNNING.value,
 }
@@ -37,6 +39,7 @@ JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
     "kept_name", "undone_at", "recovery", "expired_at", "repair", "source_writes", "switched_at",
+    "unfinished",
 )  # fmt: skip
 
 
@@ -67,6 +70,9 @@ class JobView:
     proof: str | None = None
     alarm: Sequence[str] = ()
     failed_statements: int = 0
+    found_risks: Sequence[FoundRisk] = ()
+    unfinished: bool = False  # See `jobs.risks.unfinished`.
+    needs_attention: bool = False
     label: str = ""
     pinned: bool = False
     expires_at: datetime | None = None
@@ -100,13 +106,14 @@ class JobView:
     def as_dict(self) -> dict[str, Any]:
         """Return the job as a dict for a command's JSON output, with times as ISO 8601 in UTC.
 
-        It contains `JSON_FIELDS`, the job's kind, target database, scope and warnings.
+        It contains `JSON_FIELDS`, the job's kind, target database, scope, warnings and risks.
         """
         scope = self.subject.scope
         values = {name: getattr(self, name) for name in JSON_FIELDS}
         values |= {"kind": self.subject.kind.name, "target_database": self.subject.target}
         values |= scope.as_dict() if scope else {"scope": None, "selection": [], "omissions": []}
         values["warnings"] = list(self.warnings)
+        values["risks"] = [risk.as_dict() for risk in self.found_risks]
         return {
             name: value.isoformat() if isinstance(value, datetime) else value
             for name, value in values.items()
@@ -120,7 +127,7 @@ def find_job(user: User, job_id: UUID, *, whole: bool = False) -> JobView:
     """
     # Query the queue first, so that a job that starts and ends between the two queries is found in the
     # history.
-    queued = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=UNFINISHED_STATUSES)).first()
+    queued = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE_STATUSES)).first()
     for model in HISTORY.values():
         row = visible_to(user, model._base_manager.filter(id=job_id)).first()
         if row is not None:
@@ -204,8 +211,8 @@ def backup_as_dict(backup: BackupJob, alerts: OpenAlerts | None = None) -> dict[
 
 
 def unstarted_jobs(queues: Sequence[str], status: str | None) -> QuerySet[QueuedJob]:
-    """Return the unfinished jobs that have no history row yet, optionally only those with one `Status`."""
-    statuses = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
+    """Return the queued jobs that have no history row yet, optionally only those with one `Status`."""
+    statuses = [name for name, shown in IN_QUEUE_STATUSES.items() if status in (None, shown)]
     return without_history(QueuedJob.objects.filter(queue__in=queues, status__in=statuses), *queues)
 
 
@@ -237,6 +244,8 @@ def _history_views(user: User, queue: str, status: str | None, limit: int, only:
         rows = rows.defer("baseline")  # type: ignore[misc]  # mypy sees only the common base class.
     if status == EXPIRED:
         rows = rows.exclude(UNEXPIRED) if queue == Queue.BACKUP else rows.none()
+    elif status == UNFINISHED:
+        rows = rows.none() if queue == Queue.BACKUP else rows.filter(UNFINISHED_ROWS)
     elif status:
         rows = rows.filter(status=status)
     return [_from_history(row) for row in rows[:limit]]
@@ -262,7 +271,7 @@ def _from_queue(job: QueuedJob) -> JobView:
     keep = KeepOptions.from_payload(job.payload)
     return JobView(
         id=job.id,
-        status=UNFINISHED_STATUSES[job.status],
+        status=IN_QUEUE_STATUSES[job.status],
         subject=subject_of(job),
         created_at=job.created_at,
         error=job.last_error if job.status == QueueStatus.PENDING else None,

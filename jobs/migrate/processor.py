@@ -30,6 +30,7 @@ from jobs.restore.target_server.create import DatabaseProperties
 from jobs.restore.target_server.destination import DestinationSpec, save_history
 from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.restore.target_server.sequence_handover import SequenceHandover
+from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl, Stopped
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
@@ -92,6 +93,8 @@ class MigrationProcessor:
             outcome = resume_after_swap(lock, request.row, request.mode)
             if outcome is None:
                 outcome = stack.enter_context(_run_migration(job, request, lock, observer))
+            else:
+                control.risks.add(*request.row.found_risks)  # The earlier attempt saved them before its swap.
             yield _with_writes(outcome, request.row, observer)
 
 
@@ -116,10 +119,9 @@ def _with_writes(outcome: Outcome, row: MigrationJob, observer: Observer) -> Out
     writes = compare(
         row.baseline["state"] if row.baseline else "Its state was not recorded", after, DURING_COPY
     )
-    columns = {**outcome.columns, "source_writes": writes}
     if writes["state"] == "written":
-        columns["warnings"] = [writes["message"], *outcome.columns.get("warnings", [])]
-    return replace(outcome, columns=columns)
+        observer.control.risks.add(FoundRisk("source-written", writes["message"], writes["tables"]))
+    return replace(outcome, columns={**outcome.columns, "source_writes": writes})
 
 
 @contextmanager

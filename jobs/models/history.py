@@ -17,6 +17,7 @@ from jobs.kinds import JobKind, find_kind
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
 from jobs.risks.found import FoundRisk
+from jobs.risks.unfinished import is_unfinished, needs_attention
 from pgbr.postgres.dump.scope import PHYSICAL, Scope, scope_of
 
 
@@ -115,6 +116,18 @@ class HistoryRow(Owned):
         pitr = getattr(self, "is_base_backup", False) or getattr(self, "recovery", None) is not None
         return find_kind(self.queue, getattr(self, "mode", ""), pitr)
 
+    @property
+    def found_risks(self) -> list[FoundRisk]:
+        return [FoundRisk.from_dict(risk) for risk in getattr(self, "risks", None) or ()]
+
+    @property
+    def unfinished(self) -> bool:
+        return isinstance(self, WritingRow) and is_unfinished(self)
+
+    @property
+    def needs_attention(self) -> bool:
+        return isinstance(self, WritingRow) and needs_attention(self)
+
 
 class WritingRow(HistoryRow):
     """Fields shared by restores and migrations, which both write to a target database."""
@@ -153,10 +166,6 @@ class WritingRow(HistoryRow):
 
     class Meta:
         abstract = True
-
-    @property
-    def found_risks(self) -> list[FoundRisk]:
-        return [FoundRisk.from_dict(risk) for risk in self.risks or ()]
 
     @property
     def uses_undo_tables(self) -> bool:

@@ -26,6 +26,7 @@ from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, active_targets, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
+from jobs.risks.unfinished import UNFINISHED
 from jobs.runtime.progress_state import cancel_advice
 from jobs.runtime.summaries import format_problems, shorten_error, subject_of, warnings_of
 from pgbr.util.text import valid_uuids
@@ -34,7 +35,10 @@ MAX_NAME_LENGTH = 250
 MAX_ERROR_LENGTH = 1000  # characters of an error or warning included in a message
 MAX_WARNINGS = 20
 CONTINUED = "\nThe job's page has the rest."
-COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof", "rerun_at")
+COLUMNS = (
+    "status", "mode", "started_at", "error", "size", "warnings", "failed_statements", "risks", "proof",
+    "rerun_at",
+)  # fmt: skip
 # A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
 # commit. Each scan therefore overlaps the previous one.
 OVERLAP = timedelta(minutes=5)
@@ -81,7 +85,8 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
         status__in=[QueueStatus.COMPLETED, QueueStatus.FAILED],
     )
     if not any(EventKind.SUCCESS in target.kinds for target in targets):
-        found = found.filter(Q(status=QueueStatus.FAILED) | Q(schedule_id__isnull=False))
+        may_be_unfinished = ~Q(queue=Queue.BACKUP)
+        found = found.filter(Q(status=QueueStatus.FAILED) | Q(schedule_id__isnull=False) | may_be_unfinished)
     return found.annotate(last_success=Subquery(before)).order_by("completed_at")
 
 
@@ -106,7 +111,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
     """Yield the notification events for a finished job: failure, recovery or success.
 
     A successful scheduled run resolves its schedule's problem. If there was no problem, it is reported as a
-    success instead.
+    success instead. Damage that nobody accepted is reported as a failure.
     """
     thread = uuid5(job.schedule_id, str(job.last_success)) if job.schedule_id else job.id
     facts = _message_fields(job, row, schedule)
@@ -122,6 +127,9 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
         sequel = " and will run again" if facts["rerun_at"] else ""
         yield event(EventKind.FAILED, thread, f"{description} failed{sequel}")
         return
+    if row and row.needs_attention:
+        yield event(EventKind.FAILED, thread, f"{description} is unfinished")
+        return
     if job.schedule_id:
         yield event(EventKind.RECOVERED, thread, f"{description} succeeded again")
     if job.kind.mode not in (PREVIEW, ROW_HISTORY):
@@ -129,9 +137,11 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
 
 
 def _caveat(facts: dict[str, Any]) -> str:
-    """Return a notification title's suffix for failed statements or a drill with gaps, or ""."""
+    """Return a notification title's suffix for an unfinished job or a drill with gaps, or ""."""
     if facts["failed_statements"]:
         return f" with {format_problems(facts['failed_statements'], 0)}"
+    if facts["unfinished"]:
+        return ", but is unfinished"
     return " with gaps" if facts["proof"] == Proof.PARTLY else ""
 
 
@@ -159,6 +169,10 @@ def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> d
     if job.status == QueueStatus.FAILED:
         recorded_error = row.error if row else None
         fields["detail"] = shorten_error(str(recorded_error or job.last_error or ""), MAX_ERROR_LENGTH)
+    elif row and row.unfinished:
+        fields["detail"] = "\n".join(
+            _shorten(risk.text) for risk in row.found_risks if risk.effect == UNFINISHED
+        )
     if subject.scope:
         fields.update(subject.scope.as_dict())
     return fields | _history_fields(job, row)
@@ -170,6 +184,7 @@ def _history_fields(job: Any, row: HistoryRow | None) -> dict[str, Any]:
         "size": None,
         "duration": None,
         "failed_statements": None,
+        "unfinished": False,
         "warnings": [],
         "proof": None,
         "rerun_at": None,
@@ -181,6 +196,8 @@ def _history_fields(job: Any, row: HistoryRow | None) -> dict[str, Any]:
     if row.started_at:
         fields["duration"] = round((job.completed_at - row.started_at).total_seconds(), 1)
     fields["failed_statements"] = getattr(row, "failed_statements", None)
+    fields["unfinished"] = row.unfinished
+    fields["risks"] = [risk.as_dict() for risk in row.found_risks]
     fields["warnings"] = [_shorten(warning) for warning in warnings_of(row)[:MAX_WARNINGS]]
     if job.queue == Queue.RESTORE:
         fields["proof"] = getattr(row, "proof", None)

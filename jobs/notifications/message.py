@@ -44,6 +44,8 @@ class Message:
     selection: list[str] = field(default_factory=list)
     omissions: list[str] = field(default_factory=list)
     failed_statements: int | None = None
+    unfinished: bool = False
+    risks: list[dict[str, Any]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     proof: str | None = None
     rerun_at: str | None = None

@@ -26,7 +26,7 @@ from pgbr.util.backoff import backoff_delay
 
 WAKE = "pgbr_jobs"  # payload: the queue's name
 CANCEL = "pgbr_cancel"  # payload: the job's id
-EVENTS = "pgbr_events"  # payload: {"queue", "event", "id", "user"}
+EVENTS = "pgbr_events"  # payload: {"queue", "event", "id", "user"}, and "unfinished" if true
 
 PROBE_SECONDS = 10.0
 # Connection parameters that the direct connection inherits. Without the timeouts, a probe of an unreachable

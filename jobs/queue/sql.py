@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from jobs.models.queue import UNCHECKED
+from jobs.risks.unfinished import unfinished_sql
 
 HISTORY_TABLES = {"backup": "backup_jobs", "restore": "restore_jobs", "migration": "migration_jobs"}
 UUID_PATTERN = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
@@ -243,21 +244,24 @@ WITH held AS MATERIALIZED (
     SET status = %(status)s, error = %(error)s, completed_at = statement_timestamp()<columns>
     FROM held
     WHERE history.id = held.id
-    RETURNING history.id
+    RETURNING history.id, <unfinished> AS unfinished
 ), ended AS (
     UPDATE job_queue AS job
     SET status = %(status)s, last_error = %(error)s, completed_at = now(), stalls = stalls + %(stalled)s,
         sealed_key = ''
     FROM history
     WHERE job.id = history.id
-    RETURNING job.id, job.queue, job.user_id, job.attempts
+    RETURNING job.id, job.queue, job.user_id, job.attempts, history.unfinished
 ), line AS (
     INSERT INTO job_timeline (job_id, event, attempt, worker, detail)
     SELECT id, %(status)s, attempts, %(worker)s, COALESCE(%(error)s, '') FROM ended
 )
 SELECT pg_notify(
     %(channel)s,
-    json_build_object('queue', queue, 'event', %(event)s::text, 'id', id, 'user', user_id)::text
+    json_strip_nulls(json_build_object(
+        'queue', queue, 'event', %(event)s::text, 'id', id, 'user', user_id,
+        'unfinished', NULLIF(unfinished, false)
+    ))::text
 )
 FROM ended
 """
@@ -272,7 +276,8 @@ def finish_statement(queue: str, columns: tuple[str, ...]) -> str:
     also = "".join(f", {column} = %({column})s" for column in columns)
     if queue == "backup":  # A pin would only keep a backup without a file from being deleted.
         also += ", pinned = history.pinned AND %(status)s = 'completed'"
-    return _FINISH.replace("<table>", HISTORY_TABLES[queue]).replace("<columns>", also)
+    statement = _FINISH.replace("<table>", HISTORY_TABLES[queue]).replace("<columns>", also)
+    return statement.replace("<unfinished>", "false" if queue == "backup" else unfinished_sql("history"))
 
 
 # Requeue a job. With refund = 1, the attempt does not count towards max_attempts. An interrupted job keeps

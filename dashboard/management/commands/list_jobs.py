@@ -14,6 +14,7 @@ from jobs.history.feed.filters import EXPIRED
 from jobs.history.listing import JobView
 from jobs.models.base import Queue
 from jobs.models.history import PREVIEW, Status
+from jobs.risks.unfinished import UNFINISHED
 from jobs.services import find_database
 
 HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "DURATION", "SCOPE")
@@ -29,7 +30,7 @@ class Command(UserCommand):
         parser.add_argument("--queue", choices=Queue.values, help="filter by queue")
         parser.add_argument(
             "--status",
-            choices=[QUEUED, *Status.values, EXPIRED],
+            choices=[QUEUED, *Status.values, UNFINISHED, EXPIRED],
             help="filter by status (pending is the same as queued; expired runs have no files left)",
         )
         parser.add_argument(
@@ -61,6 +62,10 @@ class Command(UserCommand):
             self.print_line(line)
             if view.error:
                 self.print_line(f"    {text.printable(view.error)}")
+            elif view.unfinished and (
+                left := [risk for risk in view.found_risks if risk.effect == UNFINISHED]
+            ):
+                self.print_line(f"    {text.printable(left[0].message)}")
             elif view.problems:
                 first_line = "".join(view.warnings[:1]).partition("\n")[0]
                 self.print_line(f"    {view.problems}: {text.printable(first_line)}")
@@ -68,6 +73,8 @@ class Command(UserCommand):
 
 def _cells(view: JobView) -> list[str]:
     status = QUEUED if view.is_pending else view.status
+    if view.unfinished:
+        status = UNFINISHED
     kind = view.subject.kind
     return [
         str(view.id),

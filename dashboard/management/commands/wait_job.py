@@ -12,7 +12,10 @@ from dashboard.management.repair_rows import RowsCommand
 
 
 class Command(RowsCommand):
-    help = "Wait for a job and print its result. Exit with status 1 if it failed or was cancelled."
+    help = (
+        "Wait for a job and print its result. Exit with status 1 if it failed or was cancelled, "
+        "and 3 if it is unfinished."
+    )
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("id", help=JOB_ID_HELP)

@@ -29,6 +29,7 @@ from jobs.history.feed.filters import EXPIRED, MAX_SEARCHED_ROWS, EntryKind, Fee
 from jobs.history.feed.querysets import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status
+from jobs.risks.unfinished import UNFINISHED
 from jobs.services import visible_to
 
 KIND_CHOICES = [
@@ -41,6 +42,7 @@ MAX_SELECTED = 500
 STATUS_CHOICES = [
     ("", "All"),
     *((status, "Queued" if status == "pending" else status.capitalize()) for status in Status.values),
+    (UNFINISHED, "Unfinished"),
     (EXPIRED, "Expired"),
 ]
 PERIODS = {"day": timedelta(days=1), "week": timedelta(days=7), "month": timedelta(days=30)}

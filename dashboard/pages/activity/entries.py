@@ -188,10 +188,10 @@ class FeedRow:
             return formats.status(status, f"{status}, expired")
         if proof := _text_fact(self.entry.facts, "proof"):
             return formats.proof(proof)
+        if self.entry.facts.get("unfinished"):
+            return formats.unfinished(is_undone=bool(self.entry.facts.get("undone")))
         if self.entry.facts.get("undone"):
             return formats.status(status, f"{status}, undone")
-        if status == "completed" and (failed := self.entry.facts.get("failed_statements")):
-            return formats.completed_with_errors(failed)
         return formats.status(status, "queued" if status == "pending" else None)
 
     @property

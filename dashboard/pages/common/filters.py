@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import datetime, time, timedelta
 from typing import Any
 
@@ -20,6 +20,7 @@ from dashboard.pages.common.base import current_user
 from dashboard.pages.common.formats import EMPTY_VALUE
 from jobs.kinds import MARKING_MODES
 from jobs.models import Database
+from jobs.risks.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.services import visible_to
 from pgbr.postgres.restore.options import MODES
 from pgbr.util.text import valid_uuids
@@ -123,6 +124,20 @@ class DatabaseFilter(admin.SimpleListFilter):
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         return queryset if self.value() is None else queryset.filter(database_name=self.value())
+
+
+class StatusFilter(admin.ChoicesFieldListFilter):
+    """A filter on the status of restores and migrations, which also offers the unfinished ones."""
+
+    def choices(self, changelist: Any) -> Iterator[Any]:
+        yield from super().choices(changelist)
+        query = changelist.get_query_string({self.lookup_kwarg: UNFINISHED})
+        yield {"selected": False, "query_string": query, "display": "Unfinished"}
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any] | None:
+        if request.GET.get(self.lookup_kwarg) == UNFINISHED:
+            return queryset.filter(UNFINISHED_ROWS)
+        return super().queryset(request, queryset)
 
 
 class ModeFilter(admin.SimpleListFilter):

@@ -173,12 +173,13 @@ def status(word: str, shown: str | None = None) -> SafeString:
 
 
 def outcome(row: Any, shown: str | None = None) -> SafeString:
-    """Return a job's status badge, noting whether it is blocked, was undone or completed with errors."""
+    """Return a job's status badge, noting whether it is blocked, unfinished or undone."""
     if row.status == "running" and blocked_message(row.progress):
         return blocked()
     undone = f"{row.status}, undone" if getattr(row, "undone_at", None) else None
-    if row.status == "completed" and not undone and getattr(row, "failed_statements", 0):
-        return completed_with_errors(row.failed_statements)
+    if getattr(row, "unfinished", False):
+        return unfinished(is_undone=bool(undone))
+    # Earlier releases recorded no risk for this.
     if row.status == "completed" and not undone and getattr(row, "source_changed", False):
         return status("warning", "completed, source changed")
     if row.status == "completed" and not undone and getattr(row, "source_may_have_changed", False):
@@ -186,8 +187,8 @@ def outcome(row: Any, shown: str | None = None) -> SafeString:
     return status(row.status, shown or undone)
 
 
-def completed_with_errors(failed_statements: int) -> SafeString:
-    return status("warning", f"completed with {format_problems(failed_statements, 0)}")
+def unfinished(*, is_undone: bool) -> SafeString:
+    return status("warning", "unfinished, undone" if is_undone else "unfinished")
 
 
 def blocked() -> SafeString:

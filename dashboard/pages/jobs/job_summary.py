@@ -15,11 +15,17 @@ from jobs.access.audit import display_name
 from jobs.access.roles import visible_to
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import HISTORY, PREVIEW
+from jobs.risks.unfinished import UNFINISHED
 from jobs.runtime.summaries import format_problems, subject_of, warnings_of
 
 MAX_REASON_CHARS = 200
 QUEUE_STATUS_NAMES = {"active": "running"}
-STATUS_PHRASES = {"pending": "is queued", "running": "is running", "cancelled": "was cancelled"}
+STATUS_PHRASES = {
+    "pending": "is queued",
+    "running": "is running",
+    "cancelled": "was cancelled",
+    UNFINISHED: "ended unfinished",
+}
 
 
 @never_cache
@@ -39,6 +45,8 @@ def job_summary(request: HttpRequest, queue: str, job_id: UUID) -> JsonResponse:
         facts, url = _failure_reason(job), reverse("admin:jobs_queuedjob_change", args=[job_id])
     else:
         facts, url = _result_details(job), job.kind.url(job_id)
+    if isinstance(job, HistoryRow) and job.unfinished:
+        status = UNFINISHED
     # For example, "Backup of shop completed: 12.4 MB in 3s."
     text = f"{job.kind.title} of {name} {STATUS_PHRASES.get(status, status)}{facts.rstrip('.')}."
     found = {"id": str(job_id), "queue": queue, "status": status, "name": name, "text": text, "url": url}

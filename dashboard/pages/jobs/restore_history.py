@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponseBase
 
 from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user
-from dashboard.pages.common.filters import DatabaseFilter, DateFilter, ModeFilter
+from dashboard.pages.common.filters import DatabaseFilter, DateFilter, ModeFilter, StatusFilter
 from dashboard.pages.repair.detail import repair_context
 from dashboard.pages.repair.undo_page import reverse_view
 from dashboard.pages.restore import detail
@@ -30,7 +30,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     change_list_template = "restore/change_list.html"
     selection_field = "restores"
     list_display = ["state", "about", "came_from", "how", "took", "started"]
-    list_filter = ["status", DatabaseFilter, ModeFilter, ("created_at", DateFilter)]
+    list_filter = [("status", StatusFilter), DatabaseFilter, ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.RESTORE]
 
     @admin.display(description="target", ordering="database_name")

@@ -14,7 +14,7 @@ from django.http import HttpRequest
 from dashboard.pages.common import formats
 from dashboard.pages.common.backup_helpers import display_toolset
 from dashboard.pages.common.base import current_user, has_role
-from dashboard.pages.common.filters import DateFilter, ModeFilter
+from dashboard.pages.common.filters import DateFilter, ModeFilter, StatusFilter
 from dashboard.pages.common.option_labels import TRANSFER_METHODS, with_labels
 from dashboard.pages.migrate.wizard import MigrationWizard
 from dashboard.pages.restore.base_admin import TargetJobAdmin
@@ -74,7 +74,7 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
     change_list_template = "migrate/change_list.html"
     selection_field = "migrations"
     list_display = ["state", "about", "how", "moved", "took", "started"]
-    list_filter = ["status", ModeFilter, ("created_at", DateFilter)]
+    list_filter = [("status", StatusFilter), ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.MIGRATION]
     name_field = "target_database_name"
 

@@ -1,14 +1,15 @@
-// Shows a toast for each job that ends while a page is open. Failures stay until they are dismissed.
+// Shows a toast for each job that ends while a page is open. Failed and unfinished jobs stay until they are dismissed.
 
 const MOST = 3;
 const TOGETHER = 700; // jobs that end within this many milliseconds are reported together
-const READ = 9000; // milliseconds for which a toast is shown, unless the job failed
+const READ = 9000; // milliseconds for which a toast is shown, unless it is lasting
 const PATIENCE = 10000; // timeout in milliseconds for fetching a job's summary
 const MANY = 50; // maximum number of jobs fetched per batch
 const KEPT = 5000; // maximum number of reported ids to remember
-const ICONS = { completed: "✓", failed: "✕", cancelled: "⊘" };
+const ICONS = { completed: "✓", unfinished: "!", failed: "✕", cancelled: "⊘" };
 const JOB_LIST = document.querySelector("meta[name=pgbr]").dataset.jobList;
 const ENDED = Object.keys(ICONS);
+const LASTING = ["failed", "unfinished"];
 
 const told = new Set();
 let batch = new Map(); // id -> queue
@@ -50,20 +51,20 @@ const expire = (toast) => {
 const makeRoom = () => {
   const all = [...box().children];
   if (all.length < MOST) return;
-  close(all.find((toast) => !toast.classList.contains("toast-failed")) || all[0]);
+  close(all.find((toast) => !toast.matches(".toast-failed, .toast-unfinished")) || all[0]);
 };
 
 const show = (status, text, url) => {
   makeRoom();
   const toast = make("div", { className: `toast toast-${status}` });
-  toast.setAttribute("role", status === "failed" ? "alert" : "status");
+  toast.setAttribute("role", LASTING.includes(status) ? "alert" : "status");
   const icon = make("span", { className: "badge-icon", ariaHidden: "true" }, ICONS[status]);
   const button = make("button", { type: "button", className: "toast-close", ariaLabel: "Close" }, "×");
   button.addEventListener("click", () => close(toast));
   box().append(toast);
   // Screen readers only announce content that is added to an existing live region.
   requestAnimationFrame(() => toast.append(icon, make("a", { href: url }, text), button));
-  if (status !== "failed") setTimeout(expire, READ, toast);
+  if (!LASTING.includes(status)) setTimeout(expire, READ, toast);
 };
 
 const ask = async ([id, queue]) => {
@@ -98,8 +99,8 @@ const tell = (jobs, more) => {
     for (const job of jobs) show(job.status, job.text, job.url);
     return;
   }
-  const failed = jobs.find((job) => job.status === "failed");
-  show(failed ? "failed" : "completed", inWords(jobs, more), failed ? failed.url : JOB_LIST);
+  const worst = LASTING.map((status) => jobs.find((job) => job.status === status)).find(Boolean);
+  show(worst ? worst.status : "completed", inWords(jobs, more), worst ? worst.url : JOB_LIST);
 };
 
 // Fetch one batch at a time so that requests do not pile up on a slow server.

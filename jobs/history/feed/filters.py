@@ -8,6 +8,7 @@ from enum import StrEnum
 from uuid import UUID
 
 from jobs.kinds import JobKind
+from jobs.risks.unfinished import UNFINISHED
 
 MAX_SEARCHED_ROWS = 10_000  # A text search covers this many of the newest rows of each kind.
 MIN_ID_PREFIX = 6  # The fewest hexadecimal digits that are treated as an id prefix.
@@ -37,8 +38,8 @@ SEARCH_COLUMNS = {
 class FeedFilter:
     """A filter for the feed. With every field empty, it matches all entries.
 
-    `status` is a job status or `EXPIRED`, so it excludes user actions. `person` is the id of the user who
-    took the action or owns the job. `since` is inclusive and `until` is exclusive.
+    `status` is a job status, `EXPIRED` or `UNFINISHED`, so it excludes user actions. `person` is the id of
+    the user who took the action or owns the job. `since` is inclusive and `until` is exclusive.
 
     `jobs_only` and `job_kind` are for the Jobs page, which does not delete entries. `job_kind` narrows the
     jobs of the queue in `kind` to those with its mode.
@@ -58,6 +59,8 @@ class FeedFilter:
         if kind is EntryKind.CHANGE and (self.status or self.jobs_only):
             return False
         if self.status == EXPIRED and kind is not EntryKind.BACKUP:
+            return False
+        if self.status == UNFINISHED and kind is EntryKind.BACKUP:
             return False
         return self.kind in (None, kind)
 

@@ -26,6 +26,7 @@ from jobs.history.feed.filters import (
 )
 from jobs.kinds import MARKING_MODES, PITR_KEY, JobKind, find_kind
 from jobs.metadata.sql import fetch_rows
+from jobs.risks.unfinished import UNFINISHED, unfinished_sql
 
 # Actions that are shown as the job they started, not as separate entries.
 JOB_ACTIONS = ["backup", "restore", "migrate", "run", "rerun"]
@@ -65,24 +66,24 @@ BACKUP_COLUMNS = """
         'blocked', line.progress -> 'blocked' -> 'message') AS facts
 """
 
-RESTORE_COLUMNS = """
+RESTORE_COLUMNS = f"""
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
         'proof', line.proof, 'flags', line.flags, 'pitr', line.recovery IS NOT NULL,
         'scheduled', CASE WHEN line.mode = 'drill' THEN
             (SELECT job.payload -> 'scheduled' FROM job_queue AS job WHERE job.id = line.id) END,
-        'failed_statements', line.failed_statements, 'warnings', line.warnings,
+        'unfinished', {unfinished_sql("line")}, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share',
         'blocked', line.progress -> 'blocked' -> 'message') AS facts
-"""
+"""  # noqa: S608  # built only from constants
 
-MIGRATION_COLUMNS = """
+MIGRATION_COLUMNS = f"""
     'migration' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.source_database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_database_name, 'size', line.size,
-        'target_name', line.target_name, 'failed_statements', line.failed_statements,
+        'target_name', line.target_name, 'unfinished', {unfinished_sql("line")},
         'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share',
@@ -205,6 +206,8 @@ def _branch(query: FeedQuery, kind: EntryKind | None, table: str, columns: str, 
     found = [*_owner_conditions(query, table), *conditions, *_period_conditions(query, time_column)]
     if query.filters.status == EXPIRED:
         found.append("line.expired_at IS NOT NULL")
+    elif query.filters.status == UNFINISHED:
+        found.append(unfinished_sql("line"))
     elif kind in JOB_KINDS and query.filters.status:
         found.append(f"line.status = {query.bind('status', query.filters.status)}")
     if query.filters.words:

@@ -25,6 +25,7 @@ from jobs.history.feed.query import JOB_ACTIONS
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
 from jobs.queue.history import without_history
+from jobs.risks.unfinished import UNFINISHED, UNFINISHED_ROWS
 
 Row = TypeVar("Row", bound=Model)
 
@@ -100,6 +101,8 @@ def _matching_jobs(
         rows = _filter_newest(rows, "created_at").filter(matches)
     if filters.status == EXPIRED:
         rows = rows.filter(expired_at__isnull=False)
+    elif filters.status == UNFINISHED:
+        rows = rows.filter(UNFINISHED_ROWS)
     elif filters.status:
         rows = rows.filter(status=filters.status)
     if filters.database:

@@ -64,7 +64,7 @@ def test_cli_notifications_and_pages_show_a_restores_target_and_failed_statement
         assert said.code == 0, said.err
         (job,) = said.objects
         assert shop.number("SELECT count(*) FROM lost", target) == 0
-        assert job["status"] == "completed"
+        assert (job["status"], job["unfinished"]) == ("completed", True)
         assert call("list_jobs", "--queue", kind, "--json").objects == [job]
         webhook, email = notified(superuser, job["id"])
         for view in (job, webhook):
@@ -78,7 +78,7 @@ def test_cli_notifications_and_pages_show_a_restores_target_and_failed_statement
         assert "1 failed statement" in table
         for url in ("/admin/", f"/admin/jobs/{kind}job/", f"/admin/jobs/activityevent/?kind={kind}"):
             page = client.get(url).content.decode()
-            assert "completed with 1 failed statement" in page, url
+            assert '"badge-text">unfinished<' in page, url
             assert target in page, url
 
 

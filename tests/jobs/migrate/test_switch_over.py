@@ -66,7 +66,7 @@ def test_writes_during_the_copy_are_reported_and_must_be_accepted(
     api, path, job = client_for(user), f"/jobs/{row.pk}/switch-over", (str(row.pk), "--user", user.username)
 
     page, printed = client.get(url_of(row, "change")).text, call("wait_job", *job).out
-    assert "completed, source changed" in page
+    assert '"badge-text">unfinished<' in page
     assert url_of(row, "switch_over") in page
     assert f"database switch-over {row.pk}" in printed
     assert api.get(f"/jobs/{row.pk}").json()["source_writes"]["tables"] == ["public.orders"]
@@ -120,8 +120,9 @@ def test_a_job_that_resumes_after_the_swap_still_reports_writes(restores, source
     enqueue_migration(order, by=user)
     for _ in range(2):
         restores.run("migration").join(120)
-    written, resumed = completed(MigrationJob.objects.get()).warnings
-    assert "public.orders" in written
+    row = completed(MigrationJob.objects.get())
+    (written,), (resumed,) = row.found_risks, row.warnings
+    assert written.objects == ["public.orders"]
     assert "right after the swap" in resumed
 
 
