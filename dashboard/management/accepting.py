@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandParser
@@ -14,6 +15,7 @@ from pgbr.invocation import command
 from pgbr.postgres.client.mask import mask_secrets, passwords_in_arguments
 
 if TYPE_CHECKING:
+    from jobs.history.listing import JobView
     from jobs.requests.approval import Checked
 
 
@@ -37,9 +39,17 @@ class AcceptingCommand(JobCommand):
         names = sorted({risk.name for risk in checked.risks if risk.stops})
         if checked.is_blocked or not (names and self._typed):
             return ""
+        return f"To start it anyway, run `{self._typed_accepting(names)}`."
+
+    def accepting_command(self, view: JobView, options: Mapping[str, Any]) -> str:
+        if options.get("key_file") and self._typed:  # A re-run would lack the private key.
+            return self._typed_accepting([risk.name for risk in view.found_risks if risk.stops])
+        return super().accepting_command(view, options)
+
+    def _typed_accepting(self, names: Sequence[str]) -> str:
         words = [word for word in self._typed if word != "--check"]
         line = command(shlex.join([*words, *(f"--accept={name}" for name in names)]))
-        return f"To start it anyway, run `{mask_secrets(line, passwords_in_arguments(words))}`."
+        return mask_secrets(line, passwords_in_arguments(words))
 
     def refuse_risks(self, checked: Checked[Any]) -> None:
         if advice := self.accepting_advice(checked):

@@ -173,6 +173,14 @@ class JobCommand(UserCommand):
 
         return format_result(view) + format_details(view)
 
+    def accepting_command(self, view: JobView, options: Mapping[str, Any]) -> str:
+        """Return the command that repeats a stopped job, and accepts its risks."""
+        # A re-run asks again, so it must also name the risks that the job accepted.
+        names = {risk.name for risk in view.found_risks if risk.stops or risk.accepted}
+        accept = "".join(f" --accept {name}" for name in sorted(names.union(options.get("accept", ()))))
+        confirm = " --yes" if options.get("yes") else ""
+        return f"{command('job rerun')} {view.id}{accept}{confirm}{account_options(options)}"
+
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         """Print the job as JSON (--json), or its result (--wait), or a warning if its queue has no worker.
 
@@ -187,6 +195,8 @@ class JobCommand(UserCommand):
             self.print_line(self.format_result(view))
         elif not live_workers(view.queue).exists():
             self.print_notice(no_worker_message(view.queue))
+        if view.status == "failed" and any(risk.stops for risk in view.found_risks):
+            self.print_notice(printable(f"To accept that, run `{self.accepting_command(view, options)}`."))
         if view.ended and view.status != "completed":
             raise SystemExit(1)
         if view.needs_attention:

@@ -26,6 +26,7 @@ from django.utils.module_loading import import_string
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
 from jobs.catalog import deletion
+from jobs.catalog.lost_rows import SHRINK_FACTOR
 from jobs.catalog.usable_copies import has_survivor
 from jobs.errors import NotFound
 from jobs.models import BackupJob, Database
@@ -48,7 +49,6 @@ from pgbr.util.text import first_of
 MIN_ROWS = 10
 STABLE_COUNT_BACKUPS = 3
 MIN_BYTES = 1_000_000
-SHRINK_FACTOR = 0.5
 GROWTH_FACTOR = 3.0
 # A table that has twice shrunk to this fraction of its rows is no longer checked for shrinking.
 VOLATILE_RATIO = 0.25
@@ -82,7 +82,7 @@ def compare_with_history(
     """Return one sentence for each anomaly in the backup `now`.
 
     `before` lists earlier backups, oldest first. `changed` lists the schema differences since the last of
-    them.
+    them. `jobs.catalog.lost_rows` reads the stored sentences about tables, so their wording must not change.
     """
     if not before:
         return []

@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 from jobs.access.secrets import decrypt
 from jobs.catalog import copies
 from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, SETTINGS, SETTINGS_KEY
-from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
 from jobs.catalog.overwrites import earlier_version_advice
 from jobs.catalog.storages import store_for
 from jobs.catalog.usable_copies import lost_message, no_survivor_message
@@ -72,7 +71,6 @@ class BackupFile:
     head_sha256: str | None = None
     source_database: str | None = None  # the database to restore from a pg_dumpall file; "" for its only one
     recovered: bool = False  # a dump that a point-in-time recovery has just made, which has no `copy` either
-    alert: OpenAlert | None = None  # set by `backup_files`
 
     @property
     def is_upload(self) -> bool:
@@ -300,8 +298,7 @@ def backup_files(
             or f"The backup {backup.id} of {backup.database_name!r} has no stored copy."
             + "".join(f" {error}" for error in copies.copy_errors(backup))
         )
-    alert = OpenAlerts().of(backup)
-    return [replace(stored, alert=alert) for stored in found]
+    return found
 
 
 def copy_backup_file(

@@ -59,7 +59,7 @@ class OpenAlerts:
     def of(self, backup: BackupJob) -> OpenAlert | None:
         if backup.status != Status.COMPLETED or backup.completed_at is None or backup.is_base_backup:
             return None
-        first = self._oldest.get(_same_database(backup))
+        first = self._oldest.get(same_database(backup))
         if first and first.completed_at and first.completed_at <= backup.completed_at:
             return self._alert(first)
         if backup.alarm and backup.alarm_seen_at is None:  # In the trash, its alert concerns only itself.
@@ -70,7 +70,7 @@ class OpenAlerts:
     def _oldest(self) -> dict[Q, BackupJob]:
         oldest: dict[Q, BackupJob] = {}
         for row in BackupJob.objects.filter(open_alarms()).defer("log", "manifest").order_by("completed_at"):
-            oldest.setdefault(_same_database(row), row)
+            oldest.setdefault(same_database(row), row)
         return oldest
 
     def _alert(self, raised_by: BackupJob) -> OpenAlert:
@@ -79,14 +79,14 @@ class OpenAlerts:
         return self._alerts[raised_by.id]
 
 
-def _same_database(backup: BackupJob) -> Q:
+def same_database(backup: BackupJob) -> Q:
     if backup.database_id:
         return Q(database_id=backup.database_id)
     return Q(database=None, user_id=backup.user_id, database_name=backup.database_name)
 
 
 def _last_good(raised_by: BackupJob) -> BackupJob | None:
-    rows = BackupJob.objects.filter(_same_database(raised_by), ~BASE_BACKUPS).defer("log", "manifest")
+    rows = BackupJob.objects.filter(same_database(raised_by), ~BASE_BACKUPS).defer("log", "manifest")
     earlier = good_backups(rows).filter(completed_at__lt=raised_by.completed_at).order_by("-completed_at")
     # Only backups with the same options were compared, so a newer one with others may lack the data too.
     return earlier.filter(flags=raised_by.flags).first() or preferred(earlier)

@@ -23,6 +23,7 @@ from jobs.migrate.writes import CHECK_SCAN_BYTES, Observer, activity_finding
 from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions
 from jobs.restore.inventories import migration_inventory
 from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.run import is_blocked
 from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.runtime.lock_watch import WatchedServer, watch_locks
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
@@ -75,7 +76,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         spec = replace(spec, source_findings=(*missing, *cautions))
         inventory = partial(migration_inventory, source, dump_flags, spec.contents, directory, name)
         result = check_target(target, order.target_name, spec, inventory, stack)
-        if not result.stops:
+        if not is_blocked(result.findings):
             control.wait(max(watched_until - time.monotonic(), 0))
             activity = activity_finding(before, observer.observe(CHECK_SCAN_BYTES))
             result = replace(result, findings=[*result.findings, activity])

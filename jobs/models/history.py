@@ -168,6 +168,10 @@ class WritingRow(HistoryRow):
         abstract = True
 
     @property
+    def is_stopped_by_risk(self) -> bool:
+        return self.status == Status.FAILED and any(risk.stops for risk in self.found_risks)
+
+    @property
     def uses_undo_tables(self) -> bool:
         """Whether the restore's undo data is kept in tables in the target, not as a whole database.
 

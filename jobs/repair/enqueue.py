@@ -43,9 +43,9 @@ from jobs.restore.acceptance import accepted_risks, require_checks
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
-from jobs.restore.preflight.run import blocking_findings
+from jobs.restore.preflight.run import blocking_findings, is_blocked
 from jobs.restore.preflight.target_state import check_server
-from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target, refuse_unscrubbed
+from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.tables import queries
 from jobs.restore.target_server.protection import protection_reason
 from jobs.runtime.errors import masked_reason
@@ -59,6 +59,7 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.postgres.introspect.target import TargetFacts, inspect_target
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.storage.base import StopCheck
 
 PAYLOAD_COLUMNS = ("database_name", "target_name", "mode", "flags", "source_name")
 
@@ -81,8 +82,6 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
     row.flags = require_checks(row.flags, order.mode)
     payload = {name: getattr(row, name) for name in PAYLOAD_COLUMNS} | {"database_id": str(database.id)}
     conninfo = conninfo_for(database)
-    for one in _data_sources(source):
-        refuse_unscrubbed(conninfo, order.target_name, one, database.user_id)
     accepted = accepted_risks(order.accept)
     payload |= accepted
     need = target_need(database.user_id, conninfo, order.target_name)
@@ -132,18 +131,28 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
             raise QueryFailed(
                 f'Asking {conninfo.host_label} about "{order.target_name}" failed: {reason}'
             ) from None
-        if inside is not None and not blocking_findings(findings):
-            tables: Sequence[RelationKey] = ()
-            if isinstance(order.source, Transactions):
-                tables = order.source.changed_tables
-                refuse_dropped_columns(inside, order.source)
-            elif isinstance(order.source, OldState) and not stored.find_changes(row):
-                tables, warnings = check_selection(inside, order, order.source, control.stopped, by=by)
-                findings += warnings
-            findings += check_spelling(inside, order, tables)
-            findings += check_ownership(inside, facts, order, tables)
+        if inside is not None and not is_blocked(findings):
+            try:
+                findings += _check_tables(order, row, inside, facts, control.stopped, by)
+            except ServiceError as error:
+                if not blocking_findings(findings):
+                    raise
+                findings.append(Finding("stop", str(error)))  # The refusal must not hide the risk.
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
+
+
+def _check_tables(
+    order: RepairOrder, row: RestoreJob, inside: Session, facts: TargetFacts, stop: StopCheck, by: User
+) -> list[Finding]:
+    tables: Sequence[RelationKey] = ()
+    warnings: Sequence[Finding] = ()
+    if isinstance(order.source, Transactions):
+        tables = order.source.changed_tables
+        refuse_dropped_columns(inside, order.source)
+    elif isinstance(order.source, OldState) and not stored.find_changes(row):
+        tables, warnings = check_selection(inside, order, order.source, stop, by=by)
+    return [*warnings, *check_spelling(inside, order, tables), *check_ownership(inside, facts, order, tables)]
 
 
 def check_target(
@@ -165,7 +174,7 @@ def check_target(
     identifier = facts.system_identifier
     for one in _data_sources(source):
         findings += check_scrubbed_target(conninfo, name, identifier, inside, folder, read, one)
-    if isinstance(source, Transactions) and not blocking_findings(findings):
+    if isinstance(source, Transactions) and not is_blocked(findings):
         try:
             for transaction_id in source.first_and_last:
                 require_streamed_target(inside, source.server, transaction_id, source.database_oid, read)

@@ -156,6 +156,7 @@ class _Run:
             )
         if blockers := blocking_findings(record_risks(findings, self.control.risks)):
             raise JobFailed(" ".join(finding.text for finding in blockers))
+        self.control.risks.decide()
         read(partial(stored.require_reliable_preview, self.order.preview_id))
         refuse_unrecorded(lock, read(partial(refuse_repeat, self.row)))
 

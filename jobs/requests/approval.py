@@ -17,7 +17,7 @@ from jobs.repair.enqueue import check_repair, enqueue_repair
 from jobs.repair.orders.order import RepairOrder
 from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder
-from jobs.restore.preflight.run import blocking_findings, sort_by_severity
+from jobs.restore.preflight.run import is_blocked, sort_by_severity
 from jobs.restore.sequence_check import NOTHING_TO_ADVANCE
 from jobs.risks.found import FoundRisk
 from jobs.risks.table import read_accepted
@@ -66,7 +66,7 @@ class Checked(Generic[Order]):
     @property
     def is_blocked(self) -> bool:
         """Whether the job cannot start even if the user accepts its risks."""
-        return any(finding.risk is None for finding in blocking_findings(self.result.findings))
+        return is_blocked(self.result.findings)
 
     def accepting(self, names: Iterable[str]) -> Checked[Order]:
         """Return this order with further accepted risks. Raise `InvalidValue` for an unknown name."""

@@ -43,7 +43,7 @@ from jobs.restore.later_rows_check import check_later_rows
 from jobs.restore.ownership_check import OwnershipCheck
 from jobs.restore.preflight.finding import Finding, LevelName
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
-from jobs.restore.preflight.run import blocking_findings, sort_by_severity
+from jobs.restore.preflight.run import blocking_findings, is_blocked, sort_by_severity
 from jobs.restore.preflight.schemas import discount_schemas
 from jobs.restore.preflight.superuser import check_script
 from jobs.restore.prepare import PreflightResult, RestoreSpec, run_preflight
@@ -210,7 +210,7 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
         found = check_target(conninfo, order.target_name, spec, inventory, stack)
         if found.facts.exists:
             require_own_target(by, conninfo, order.target_name)
-        if found.preflight and not found.stops:
+        if found.preflight and not is_blocked(found.findings):
             later = check_later_rows(conninfo, stored, contents, found.preflight)
             found = replace(found, findings=[*later, *found.findings])
     return add_queue_warning(found, order.database, order.target_name)

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
+from jobs.models import BackupJob
 from jobs.restore.extensions.usage import Source
 from jobs.restore.plan import RestorePlan, plan_restore
 from jobs.restore.preflight.children import check_children
@@ -33,6 +33,7 @@ from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
+from jobs.restore.suspect_backup import check_suspect_backup
 from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.tables.triggers import check_repack
@@ -84,7 +85,7 @@ class RestoreSpec:
     - `table_dump` means that the source was dumped with --table, and `omits_privileges` with --no-privileges.
     - `properties` replaces the source's encoding and locale in a new database.
     - `may_dump_as_c` means that a migration's pg_dump can be given lc_monetary C.
-    - `database_id` is the database in pgbr that a backup was taken of.
+    - `backup` is the source, if that is a backup.
     """
 
     contents: Contents
@@ -104,12 +105,12 @@ class RestoreSpec:
     properties: DatabaseProperties | None = None
     script: ScriptReader | None = None
     may_dump_as_c: bool = False
-    database_id: UUID | None = None
+    backup: BackupJob | None = None
 
     @property
     def source(self) -> DataSource:
         identifier, name = self.database.get("system_identifier"), self.database.get("dbname")
-        return DataSource(str(identifier or ""), str(name or ""), self.database_id)
+        return DataSource(str(identifier or ""), str(name or ""), self.backup and self.backup.database_id)
 
     @property
     def is_uploaded_script(self) -> bool:
@@ -201,6 +202,9 @@ def run_preflight(
         found = [*found, *roles.findings]
     else:
         found = [*roles.findings, *found]
+    if spec.backup:
+        suspect = read(partial(check_suspect_backup, spec.backup, spec.contents.toc, flags, spec.mode))
+        found = [*suspect, *found]
     unscrubbed = []
     if not spec.flags.may_enter_scrubbed_target:
         identifier = facts.system_identifier

@@ -224,6 +224,7 @@ def restore_spec(stored: BackupFile, contents: Contents, flags: RestoreFlags, mo
         scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",
         source_findings=(*check_backup(stored), *_layer_findings(contents)),
         stored=True,
+        backup=stored.copy.backup if stored.copy is not None else None,
         database=stored.database,
         table_dump=stored.copy is not None and bool(stored.copy.backup.flags.get("tables")),
         omits_privileges=stored.copy is not None and bool(stored.copy.backup.flags.get("no_privileges")),

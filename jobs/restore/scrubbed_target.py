@@ -9,10 +9,10 @@ from pathlib import Path
 from uuid import UUID
 
 from jobs.databases.metadata_database import QueryRunner
-from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.target_server.protection import GuardedDatabase, find_by_address, find_target, load_guarded
+from jobs.risks.found import FoundRisk
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session
@@ -45,42 +45,39 @@ def check_scrubbed_target(
     read: QueryRunner,
     source: DataSource,
 ) -> list[Finding]:
-    """Return a blocker if the database `name` would get unscrubbed data. See `protection_reason`."""
+    """Return a risk if the database `name` would get unscrubbed data. See `protection_reason`."""
     target = find_target(read(_load_targets), conninfo, name, system_identifier, inside, folder)
-    return read(partial(_findings, target, system_identifier, source)) if target else []
+    risks = read(partial(_risks, target, system_identifier, source)) if target else []
+    return [Finding.of_risk(risk) for risk in risks]
 
 
-def refuse_unscrubbed(conninfo: Conninfo, name: str, source: DataSource, owner_id: int) -> None:
-    """Raise that blocker as a `ServiceError`, comparing only addresses.
+def unscrubbed_by_address(conninfo: Conninfo, owner_id: int) -> list[FoundRisk]:
+    """Return that risk for any other database's data, comparing only addresses.
 
     Without a login to the target, a user may learn only of the schedules of their own databases.
     """
     own = [one for one in _load_targets() if one.row.user_id == owner_id]
-    target = find_by_address(own, conninfo, name)
-    if target is None:
-        return
-    # Until the target's identifier is known, a source with its name may be its own past. The worker decides.
-    for finding in _findings(target, target.identifier or source.system_identifier, source):
-        raise ServiceError(finding.text)
+    target = find_by_address(own, conninfo, conninfo.dbname)
+    return _risks(target, "", DataSource()) if target else []
 
 
 def _load_targets() -> list[GuardedDatabase]:
     return load_guarded(Database.objects.filter(refreshed_by__refresh_sql__gt="").distinct())
 
 
-def _findings(target: GuardedDatabase, system_identifier: str, source: DataSource) -> list[Finding]:
-    """Return a blocker unless the data is the target's own. Any other may be a copy of production."""
+def _risks(target: GuardedDatabase, system_identifier: str, source: DataSource) -> list[FoundRisk]:
+    """Return a risk unless the data is the target's own. Any other may be a copy of production."""
     is_same_server = bool(system_identifier) and source.system_identifier == system_identifier
     if source.database_id == target.row.pk or (is_same_server and source.name == target.name):
         return []
     names = target.row.refreshed_by.exclude(refresh_sql="").order_by("name").values_list("name", flat=True)
     return [
-        Finding(
-            "stop",
-            f'The database "{target.name}" holds scrubbed data, and this data would not be scrubbed',
+        FoundRisk(
+            "unscrubbed-data",
+            f'The database "{target.name}" holds scrubbed data, and this data would not be scrubbed. '
             f"It is the refresh target of the schedule {name!r}.",
-            f"To refresh it, run `{command('schedule run')} {shlex.quote(name)}`. Otherwise select another "
-            "target, or one of this database's own backups.",
+            remedy=f"To refresh it, run `{command('schedule run')} {shlex.quote(name)}`. Otherwise select "
+            "another target, or one of this database's own backups.",
         )
         for name in names[:1]
     ]

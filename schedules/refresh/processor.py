@@ -26,12 +26,13 @@ from jobs.restore.processor import PreparedRestore, RestoreSource, open_source, 
 from jobs.restore.refresh.script import parse_script
 from jobs.restore.refresh.steps import FLAGS, as_refresh
 from jobs.restore.request import RestoreRequest, load_backup
-from jobs.restore.scrubbed_target import DataSource, refuse_unscrubbed
+from jobs.restore.scrubbed_target import unscrubbed_by_address
 from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.same_database import is_same_database
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
+from jobs.runtime.risk_log import RiskLog
 from jobs.undo import operations
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -70,7 +71,7 @@ class Refresh:
 class RefreshProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        refresh = control.retry_on_outage(partial(_load, job))
+        refresh = control.retry_on_outage(partial(_load, job, control.risks))
         request = refresh.request
 
         def get_source(lock: TargetLock, _folder: Path) -> RestoreSource:
@@ -84,9 +85,10 @@ class RefreshProcessor:
                 return source
 
         def last_check() -> None:
-            now = control.retry_on_outage(partial(_load, job))
+            now = control.retry_on_outage(partial(_load, job, control.risks))
             if (now.address, now.script) != (refresh.address, refresh.script):
                 raise JobFailed(CHANGED)
+            control.risks.decide()
 
         def adapt(prepared: PreparedRestore) -> PreparedRestore:
             prepared = as_refresh(prepared, refresh.schedule.refresh_sql, last_check)
@@ -106,7 +108,7 @@ class RefreshProcessor:
         yield replace(outcome, columns=columns)
 
 
-def _load(job: Job) -> Refresh:
+def _load(job: Job, risks: RiskLog) -> Refresh:
     """Read the job's schedule and check that it may still run. Raises `JobFailed`."""
     row = RestoreJob.objects.get(id=job.id)
     schedule = schedule_of(row).select_related("user", "database__user", "refresh_target__user").first()
@@ -115,12 +117,12 @@ def _load(job: Job) -> Refresh:
     try:
         conninfo = rules.require_refreshable(schedule)
         source, script = conninfo_for(schedule.database), parse_script(schedule.refresh_sql)
-        if not script:  # Another schedule may scrub the same target.
-            refuse_unscrubbed(conninfo, conninfo.dbname, DataSource(), schedule.user_id)
     except (ServiceError, PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
     if (schedule.refresh_target_id, conninfo.dbname) != (row.database_id, row.target_name):
         raise JobFailed(CHANGED)
+    if not script:  # Another schedule may scrub the same target.
+        risks.add(*unscrubbed_by_address(conninfo, schedule.user_id))
     backup = load_backup(job, job.payload)
     if needs_private_key(backup):
         raise JobFailed(rules.NO_KEY)

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from jobs.catalog.artifact import BackupFile
-from jobs.models.history import Proof
 from jobs.restore.preflight.compatibility import check_client, check_contents, check_version
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.newer_versions import check_rejected_text
@@ -20,7 +19,7 @@ from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import format_problems, mode_problems
 from pgbr.postgres.restore.options import MODES
-from pgbr.util.text import format_bytes, format_utc
+from pgbr.util.text import format_bytes
 
 SEVERITY_ORDER = ("stop", "warn", "ok")
 
@@ -96,6 +95,11 @@ def blocking_findings(found: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in found if finding.level == "stop"]
 
 
+def is_blocked(found: Sequence[Finding]) -> bool:
+    """Return whether a job cannot start even if its user accepts its risks."""
+    return any(finding.risk is None for finding in blocking_findings(found))
+
+
 def _check_options(contents: Contents, flags: RestoreFlags, mode: str, *, empty: bool) -> Iterator[Finding]:
     problems = mode_problems(flags, mode, plain=contents.format == "plain", empty=empty)
     for problem in [*problems, *format_problems(flags, contents)]:
@@ -139,26 +143,10 @@ def streaming_finding(needed_bytes: int, free_bytes: int) -> Finding:
 
 
 def check_backup(stored: BackupFile) -> Iterator[Finding]:
-    """Warn if a backup lacks rows, is under an unacknowledged anomaly alert or failed its restore drill."""
+    """Warn if a backup lacks rows that could not be dumped, or may be older than its date."""
     for warning in MissingRows.from_manifest(stored.manifest).warnings():
         yield Finding("warn", "Some rows are missing from this backup", warning)
     standby = Standby.from_manifest(stored.manifest)
     if standby:
         for warning in standby.warnings():
             yield Finding("warn", "This backup may be older than its date", warning)
-    backup = stored.copy.backup if stored.copy is not None else None
-    if backup is not None and stored.alert:
-        title = "This backup was taken after an unacknowledged anomaly alert, and may lack the same data"
-        anomalies = list(stored.alert.raised_by.alarm or [])
-        if backup.alarm and backup.alarm_seen_at is None:
-            title = "This backup has an unacknowledged anomaly alert"
-            anomalies += backup.alarm
-        yield Finding("warn", title, " ".join(dict.fromkeys(anomalies)), stored.alert.advice)
-    if backup is not None and backup.proof == Proof.FAILED:
-        when = f" on {format_utc(backup.proof_at)}" if backup.proof_at else ""
-        yield Finding(
-            "warn",
-            f"This backup failed its restore drill{when}",
-            "The restore may fail, or its result may differ from the database that was backed up.",
-            "See the drill's result on the backup's page, and prefer a backup that passed its drill.",
-        )

@@ -176,11 +176,10 @@ def test_resumed_restore_still_reports_removed_and_emptied_tables(cli: Cli) -> N
     assert again(cli.restores, first).warnings[:2] == reported(target.name, REMOVED, EMPTIED)
 
 
-def test_preflight_and_restore_warn_that_the_backup_failed_its_drill(cli: Cli) -> None:
+def test_preflight_says_when_the_backup_failed_its_drill(cli: Cli) -> None:
     target = cli.target(SOURCE)
     backup = cli.backup(target)
     BackupJob.objects.filter(id=backup.id).update(proof="failed", proof_at="2026-01-02T03:04Z")
     warning = "This backup failed its restore drill on 2026-01-02 03:04 UTC"
 
-    assert warning in findings_text(cli.check(backup, target), "warn")
-    assert warning in " ".join(cli.succeeds(backup, target))
+    assert warning in findings_text(cli.check(backup, target), "stop")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import replace
 
 import pytest
 
+from jobs.history.rerun import rerun_job
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob
 from jobs.restore.check import check_restore
@@ -45,7 +45,7 @@ def test_commands_refuse_it_and_their_advice_refreshes_the_target(site: Site, pr
         assert said.code == 2, said.out
         assert ADVICE in said.err
 
-    assert shlex.split(said.err.split("`")[1])[-3:] == ["schedule", "run", site.schedule.name]
+    assert ["schedule", "run", site.schedule.name] in [part.split()[-3:] for part in said.err.split("`")]
     site.restores.backups.finish(services.run_now(site.schedule, by=production.user))
     enqueue_due_refreshes()
     completed(site.restores.finish(fresh(site.schedule).refresh_id))
@@ -72,6 +72,17 @@ def test_a_second_schedule_without_sql_cannot_refresh_it(site: Site) -> None:
 
     assert ADVICE in str(raw.refresh().error)
     assert site.sql(EMAILS) == [("tester",)]
+
+
+def test_accepting_the_risk_restores_unscrubbed_data(site: Site, production) -> None:
+    superuser = site.register("staging", servers.SUPERUSER)
+    stopped = site.restores.take(superuser, production, "replace", "staging", OPTIONS)
+    names = [risk.name for risk in stopped.found_risks]
+    assert "unscrubbed-data" in names
+
+    completed(site.restores.finish(rerun_job(stopped.pk, by=production.user, confirmed=True, accept=names)))
+
+    assert ("secret1",) in site.sql(EMAILS)
 
 
 def test_its_own_backup_can_be_restored(site: Site) -> None:
