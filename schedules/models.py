@@ -12,6 +12,7 @@ from jobs.models import BackupJob, Database, Storage
 from jobs.models.base import Configurable, Owned, UuidModel, one_of
 from jobs.models.queue import Readable
 from pgbr.postgres.dump.scope import Scope, scope_of
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
 
 
 class Keeping(models.Model):
@@ -33,12 +34,19 @@ class Keeping(models.Model):
         abstract = True
 
 
-def unreviewed_columns() -> dict[str, object]:
-    """Return a schedule's `refresh_columns` before its first refresh.
+class RefreshAddressField(models.TextField):  # type: ignore[type-arg]
+    """A refresh target's address, which is stored with a prefix.
 
-    A worker of 1.5.0 does not check triggers. It fails at this key, before it has changed the target.
+    A worker of 1.5.0 checks no risks. To it, the target seems to have moved, so it fails the refresh.
     """
-    return {"needs_a_worker_of_pgbr_2": True}
+
+    PREFIX = f"({NEEDS_NEW_WORKER}) "
+
+    def from_db_value(self, value: str | None, *_: object) -> str | None:
+        return value and value.removeprefix(self.PREFIX)
+
+    def get_prep_value(self, value: str | None) -> str | None:
+        return value and self.PREFIX + value
 
 
 class Schedule(Owned, Keeping, Configurable):
@@ -100,10 +108,11 @@ class Schedule(Owned, Keeping, Configurable):
     )
     refresh_sql = models.TextField(default="", db_default="", blank=True)
     refresh_strict = models.BooleanField(default=False, db_default=False)  # New columns fail the refresh.
+    accept = models.JSONField(default=list, db_default=[], blank=True)  # the risks that its refreshes accept
     # See `schedules.refresh.new_columns`.
-    refresh_columns = models.JSONField(null=True, editable=False, default=unreviewed_columns)
+    refresh_columns = models.JSONField(null=True, editable=False)
     # The target's "host:port/name" as it was confirmed. It outlives a deleted target, which is then reported.
-    refresh_address = models.TextField(default="", db_default="", editable=False)
+    refresh_address = RefreshAddressField(default="", db_default="", editable=False)
     refresh_after = models.DateTimeField(null=True, editable=False)  # Backups that end later are due.
     refresh_id = models.UUIDField(null=True, editable=False)  # the job of the last refresh
 

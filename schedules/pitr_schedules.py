@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 from uuid import UUID
@@ -12,9 +13,10 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 
+from jobs.access.audit import record_action
 from jobs.access.destructive import one_message
 from jobs.catalog.encryption import missing_key_warning
-from jobs.errors import EncryptionWouldEnd, InvalidValue
+from jobs.errors import UNENCRYPTED, EncryptionWouldEnd, InvalidValue
 from jobs.models import Database
 from jobs.models.pitr import PitrServer
 from jobs.pitr.base_backup.enqueue import request_base_backup
@@ -42,7 +44,7 @@ def enable_pitr(
     name: str = "",
     delete_now: bool = False,
     confirm: str | None = None,
-    allow_unencrypted: bool = False,
+    accept: Sequence[str] = (),
 ) -> PitrServer:
     """Enable point-in-time recovery for a database's whole server, or change its settings if it is enabled.
 
@@ -50,18 +52,20 @@ def enable_pitr(
     raises `ConfirmationRequired` if there is such data and `confirm` is not the server's name.
 
     If the database's dumps or the server's earlier WAL are encrypted, a storage that is not needs
-    `allow_unencrypted`.
+    the risk `unencrypted` in `accept`.
 
     See `jobs.pitr.setup.enable.enable` for the other arguments and exceptions.
     """
     require_superuser(by)
     settings, known = normalize(settings), server_for(database)
-    if not (allow_unencrypted or (known and known.enabled)):
+    if not (UNENCRYPTED in accept or (known and known.enabled)):
         _require_encryption(database, settings, known)
     if delete_now and known:
         grace.require_confirmation(known, settings, confirm)
     with one_message():
         server = enable.enable(database, settings, by=by, connect=connect, name=name)
+        if UNENCRYPTED in accept and not (known and known.enabled):
+            record_action(by, "change", server, accept=[UNENCRYPTED])
         if delete_now and server == known:
             grace.end(server, by=by)
     unset = {

@@ -22,10 +22,11 @@ from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, sees_all_users
 from jobs.backup.enqueue import primary_storage
 from jobs.catalog.storages import is_disabled, require_destination
-from jobs.errors import EncryptionWouldEnd, InvalidValue
+from jobs.errors import UNENCRYPTED, EncryptionWouldEnd, InvalidValue
 from jobs.metadata.sql import fetch_rows
 from jobs.models import Database
 from jobs.queue.cancel import cancel_reruns
+from jobs.risks.table import accepted_risks
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
 from pgbr.invocation import command
 from schedules import cron, pings, reruns, spec, tick
@@ -70,23 +71,25 @@ def taken_names(user_id: int) -> set[str]:
     return set(Schedule.objects.filter(user_id=user_id).values_list("name", flat=True))
 
 
-def validate(plan: Plan, database: Database, saved: Schedule | None = None) -> dict[str, Any]:
+def validate(
+    plan: Plan, database: Database, saved: Schedule | None = None, *, confirm_refresh: bool = False
+) -> dict[str, Any]:
     """Return the columns for a new schedule, or for `saved`. Raises the same errors as `create`."""
     refuse_url_as_name(plan.name, saved.name if saved else "")
     plan = with_defaults(plan, database)
-    return spec.validate_plan(plan, database) | validate_refresh(plan, database, saved)
+    return spec.validate_plan(plan, database) | validate_refresh(plan, database, saved, confirm_refresh)
 
 
-def create(database: Database, plan: Plan, *, by: User, allow_unencrypted: bool = False) -> Schedule:
+def create(database: Database, plan: Plan, *, by: User) -> Schedule:
     """Create a schedule for the database's owner.
 
     It first runs at its next scheduled time, never immediately. Raises `ServiceError`,
     `pgbr.postgres.client.errors.InvalidFlags` or `schedules.cron.CronError`. If the database's storage is
-    encrypted, a plan whose backups would not be needs `allow_unencrypted`.
+    encrypted, a plan whose backups would not be must accept the risk `unencrypted`.
     """
     require_role(by, Role.ADMIN)
     storages = [target.storage for target in plan.storages]
-    if not allow_unencrypted and avoids_encryption(database, storages, plan.seal_to):
+    if UNENCRYPTED not in plan.accept and avoids_encryption(database, storages, plan.seal_to):
         raise EncryptionWouldEnd(
             "storages", f"Unlike the other backups of {database.name!r}, this schedule's"
         )
@@ -112,16 +115,17 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
         raise _duplicate_name_error(columns["name"], error) from error
     _replace_storages(schedule, plan.storages)
     refresh = {"refresh": schedule.refresh_address} if schedule.refresh_address else {}
-    record_action(by, "add", schedule, database=database.name, **refresh)
+    record_action(by, "add", schedule, database=database.name, **refresh, **accepted_risks(plan.accept))
     return schedule
 
 
 @transaction.atomic
-def update(schedule: Schedule, plan: Plan, *, by: User, allow_unencrypted: bool = False) -> Schedule:
+def update(schedule: Schedule, plan: Plan, *, by: User, confirm_refresh: bool = False) -> Schedule:
     """Save new settings for a schedule and return the reloaded schedule.
 
     Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed, or if
-    its new storages would end its encryption without `allow_unencrypted`.
+    its new storages would end its encryption and the plan does not accept that. If the URL of its refresh
+    target now leads to another database, only `confirm_refresh` makes that one the target.
     """
     require_role(by, Role.ADMIN)
     row = get_locked(schedule, by)
@@ -133,7 +137,7 @@ def update(schedule: Schedule, plan: Plan, *, by: User, allow_unencrypted: bool 
         )
     for target in (row.refresh_target, plan.refresh_target):
         require_visible_target(target, by)
-    columns = validate(plan, row.database, row)
+    columns = validate(plan, row.database, row, confirm_refresh=confirm_refresh)
     old = Protection.of(row, _effective_policies(row))
     changed = sorted(name for name, value in columns.items() if value != getattr(row, name))
     if spec.targets_of(row) != list(plan.storages):
@@ -147,9 +151,10 @@ def update(schedule: Schedule, plan: Plan, *, by: User, allow_unencrypted: bool 
     pings.skip_past_events(row.id, before=row, after=plan)
     saved = Schedule.objects.select_related("database", "user").get(id=row.id)
     new = Protection.of(saved, _effective_policies(saved))
-    if old.has_encrypted_storage and not new.recipients and not allow_unencrypted:
+    if old.has_encrypted_storage and not new.recipients and UNENCRYPTED not in plan.accept:
         raise EncryptionWouldEnd("storages", f"The new backups of the schedule {row.name!r}")
     detail = describe_changes(changed, vars(row), columns, shown=LOGGED_FIELDS)
+    detail |= accepted_risks(plan.accept)
     record_action(by, "change", row, effects=list(describe_effects(row.name, old, new)), **detail)
     reruns.apply_settings(saved)
     if new.policies != old.policies:
@@ -183,7 +188,8 @@ def clone(schedule: Schedule, name: str, *, by: User) -> Schedule:
     """Create a disabled copy of a schedule without ping URLs or a refresh. Raises like `create`."""
     row = _get_visible(schedule, by)
     plan = replace(plan_to_copy(row), name=name, enabled=False)
-    return create(row.database, plan, by=by, allow_unencrypted=True)
+    require_role(by, Role.ADMIN)
+    return create_unasked(row.database, plan, by=by)  # The copy is as encrypted as the original.
 
 
 @transaction.atomic

@@ -8,8 +8,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from jobs.catalog.storages import destination_error, usable_storages
-from jobs.errors import InvalidValue
+from jobs.errors import UNENCRYPTED, InvalidValue
 from jobs.models import Database, Storage
+from jobs.risks.table import read_accepted
 from jobs.services import NotFound
 from pgbr.crypto.age import parse_public_keys
 from pgbr.postgres.dump.flags import DumpFlags
@@ -112,6 +113,12 @@ class Plan:
         "Fail a refresh if tables or columns are newer than its SQL, instead of copying them unscrubbed.",
         group="refresh",
     )
+    accept: Sequence[str] = setting(
+        (),
+        "Accepted risks",
+        "The risks that do not stop a refresh. `unencrypted` is not stored, and accepts a storage that ends "
+        "the backups' encryption.",
+    )
     give_way: bool | Unset = setting(
         True,
         "Give way to the application",
@@ -138,7 +145,7 @@ def plan_to_copy(schedule: Schedule) -> Plan:
     A monitor that two schedules ping would not notice when one of them stops. Two schedules would also
     overwrite each other's target.
     """
-    plan = replace(plan_of(schedule), refresh_target=None, refresh_sql="")
+    plan = replace(plan_of(schedule), refresh_target=None, refresh_sql="", accept=())
     return replace(plan, ping_start_url="", ping_success_url="", ping_failure_url="")
 
 
@@ -203,6 +210,8 @@ def _validate_settings(plan: Plan) -> dict[str, Any]:
     for name, declared in SETTINGS.items():
         if problem := declared.problem(columns[name]):
             raise InvalidValue(name, f"{name} {problem}.")
+    # Ending encryption is accepted for one change. If that were stored, it would cover every later one too.
+    columns["accept"] = [name for name in read_accepted(plan.accept) if name != UNENCRYPTED]
     return columns | {"drill_every": plan.drill_every or None, "drill_days": plan.drill_days or None}
 
 

@@ -17,7 +17,7 @@ from dashboard.api.requests import caller
 from dashboard.api.schemas import DumpOptions, Job, JobQueue, JobStatus, RequestBody
 from dashboard.api.waiting import MAX_WAIT_SECONDS, wait_for_job
 from jobs import services
-from jobs.catalog.storages import ALLOW_UNENCRYPTED_HELP
+from jobs.catalog.storages import ACCEPT_UNENCRYPTED_HELP
 from jobs.errors import NotFound
 from jobs.history.listing import JobView, find_job, newest_jobs
 
@@ -32,7 +32,7 @@ class BackupRequest(RequestBody):
     label: str = Field("", description="A note to recognize the backup by.")
     pin: bool = Field(False, description="Keep the backup until it is unpinned.")
     expire_days: int | None = Field(None, description="Move the backup to the trash after this many days.")
-    allow_unencrypted: bool = Field(False, description=ALLOW_UNENCRYPTED_HELP)
+    accept: list[str] = Field([], description=ACCEPT_UNENCRYPTED_HELP)
 
 
 class JobsQuery(PageQuery):

@@ -133,7 +133,7 @@ def enable_server(request: HttpRequest, body: EnableRequest) -> JsonResponse:
             "its settings."
         )
     try:
-        server = enable_pitr(database, settings, by=caller(request), allow_unencrypted=body.allow_unencrypted)
+        server = enable_pitr(database, settings, by=caller(request), accept=body.accept)
     except preflight.PreflightFailed as error:
         raise ApiError(409, "preflight_failed", str(error)) from error
     return JsonResponse(status_with_problems(server), status=201)

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field, create_model
 
 from dashboard.api.restores import Finding
 from dashboard.api.schemas import Id, RequestBody, Time
-from dashboard.resources.base import AllowUnencrypted, declaration, fields_of
+from dashboard.resources.base import AcceptUnencrypted, declaration, fields_of
 from dashboard.resources.pitr import PitrServerSettings
 from jobs.pitr.monitoring.problems import Kind
 from jobs.pitr.setup import options
@@ -33,7 +33,7 @@ class PitrChanges(_PlainSettings):  # type: ignore[misc,valid-type]
     max_retained_bytes: int = Field(
         options.PitrSettings.max_retained_bytes, description=_help("max_retained_wal")
     )
-    allow_unencrypted: AllowUnencrypted = False
+    accept: AcceptUnencrypted = []
 
 
 class PitrUpdate(PitrChanges):

@@ -40,6 +40,10 @@ class ConfirmQuery(Schema):
     confirm: str = Field("", description="The object's name. Without it, the request is refused.")
 
 
+class DatabaseDeletionQuery(ConfirmQuery):
+    accept: list[str] = Field([], description="The risk `undo-lost` leaves data for Undo on the server.")
+
+
 class DatabaseName(BaseModel):
     """A database as a token with the backup role sees it."""
 
@@ -164,12 +168,14 @@ class Operations:
                 row = self.update(resource.find(user, name), json.loads(request.body), user)
             return JsonResponse(self.describe_saved(row) | ({"warnings": notes} if notes else {}))
 
-        def delete(request: HttpRequest, name: str, query: Query[ConfirmQuery]) -> HttpResponse:
+        asked: Any = DatabaseDeletionQuery if resource is DATABASES else ConfirmQuery
+
+        def delete(request: HttpRequest, name: str, query: Query[asked]) -> HttpResponse:
             user = caller(request)
             row = resource.find(user, name)
             require_confirmation(query.confirm, row.name)
             with collect_notes() as notes:
-                resource.delete(row, by=user)
+                resource.delete(row, by=user, **query.model_dump(exclude={"confirm"}))
             if any(map(needs_action, notes)):
                 return JsonResponse({"warnings": notes})
             response = HttpResponse(status=204)
@@ -212,6 +218,8 @@ class ScheduleOperations(Operations):
     @transaction.atomic
     def update(self, row: Schedule, changes: dict[str, Any], by: User) -> Schedule:
         confirm, confirm_refresh = changes.pop("confirm", None), changes.pop("confirm_refresh", None)
+        if confirm_refresh and row.refresh_target:
+            changes.setdefault("refresh", row.refresh_target.name)
         expiry = ExpiryCheck(row)
         saved = SCHEDULES.update(row, changes, by=by)
         _confirm_refresh(confirm_refresh, row, saved)

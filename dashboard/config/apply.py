@@ -40,6 +40,7 @@ from jobs.pitr.setup.options import PitrSettings
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from schedules.models import Schedule
+from schedules.refresh.rules import blocker as refresh_blocker
 
 LOCK_KEY = 0x70676272_636F6E66  # "pgbrconf" in ASCII.
 
@@ -137,7 +138,7 @@ class _Application:
                 row = resource.create(values, by=self._user)
             elif isinstance(row, Schedule):
                 policies = effective_policies(row)
-                row = resource.update(row, values, by=self._user)
+                row = SCHEDULES.update(row, values, by=self._user, is_file=True)
                 if effective_policies(row) not in (policies, None):
                     self._report.expiring += expiring_copies(row)
             else:
@@ -213,7 +214,7 @@ class _Application:
                 f"page, or authorized_keys_line from `{command(f'{resource.kind} list --json')}`, to the SSH "
                 "server."
             )
-        if settings and isinstance(row, Schedule):
+        if isinstance(row, Schedule) and (settings or refresh_blocker(row)):
             self._report.warnings += [f"{format_key(entry.key)}: {each}" for each in SCHEDULES.warnings(row)]
         if resource is PITR and (old := self._servers_before.get(row.pk)):
             self._report.pending_deletions += pending_deletions(old, PitrSettings.of(row))

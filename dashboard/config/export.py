@@ -20,6 +20,7 @@ from dashboard.config.toml_text import format_table, without_defaults
 from dashboard.resources.pitr import PITR
 from jobs.access.roles import team_of
 from jobs.catalog.storages import usable_storages
+from jobs.errors import UNENCRYPTED
 from pgbr.invocation import command
 from pgbr.util.ssh.keys import is_generated
 
@@ -53,8 +54,8 @@ def export_account(user: User) -> Export:
             for key in sorted(resource.kept_if_omitted - values.keys()):
                 if stored[key]:
                     values[key] = stored[key]
-            if resource.needs_allow_unencrypted(row):
-                values["allow_unencrypted"] = True
+            if resource.avoids_encryption(row):
+                values["accept"] = [*values.get("accept", ()), UNENCRYPTED]
             del values["name"]
             tables[resource.plural, row.name] = values
             if "ssh_key" in values and is_generated(values["ssh_key"]):  # Nobody could set its variable.

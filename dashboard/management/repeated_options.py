@@ -33,7 +33,7 @@ class CommaSeparated(argparse.Action):
             self.choices = _EachChoice(self.choices)
 
     def __call__(self, _: Any, namespace: argparse.Namespace, values: Any, __: Any = None) -> None:
-        earlier = getattr(namespace, self.dest) or []
+        earlier = getattr(namespace, self.dest, None) or []
         setattr(namespace, self.dest, earlier + _split(values))
 
 

@@ -14,6 +14,7 @@ from django.core.management.base import CommandParser
 from django.db import transaction
 
 from dashboard.management.base import Refused, UserCommand, add_yes_option
+from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.secret_input import STDIN
 from dashboard.management.text import format_table, printable
 from dashboard.resources.base import Resource, Settings, declaration
@@ -31,6 +32,7 @@ ARGUMENTS_BY_TYPE: dict[str, dict[str, Any]] = {
     "array": {"action": "append"},
     "string": {},
 }
+RISK_OPTION: dict[str, Any] = {"action": CommaSeparated, "metavar": "RISK"}
 
 
 def add_setting(parser: _ActionsContainer, flag: str, setting: str, **kwargs: Any) -> None:
@@ -277,6 +279,9 @@ class DeleteCommand(ResourceCommand):
     def consequences(self, row: Any) -> tuple[str, str]:
         """Return two noun phrases: what deleting the object removes, and what stays."""
 
+    def delete(self, row: Any, user: User, options: Mapping[str, Any]) -> None:  # noqa: ARG002
+        self.resource.delete(row, by=user)
+
     def handle(self, **options: Any) -> None:
         user = self.acting_user(options)
         row = self.resource.find(user, options["name"])
@@ -285,12 +290,12 @@ class DeleteCommand(ResourceCommand):
         if not options["yes"]:
             # Do not ask the user to confirm a deletion that would be refused.
             with transaction.atomic():
-                self.resource.delete(self.resource.visible(user).get(pk=row.pk), by=user)
+                self.delete(self.resource.visible(user).get(pk=row.pk), user, options)
                 transaction.set_rollback(True)
         self.warn_if_managed(row, "add it again")
         subject = f"the {self.resource.kind} {row.name}"
         self.confirm(options, f"Deleting {subject} removes {removed}. It keeps {kept}", row.name)
-        self.resource.delete(row, by=user)
+        self.delete(row, user, options)
         if options["json"]:
             self.print_json(identity | {"deleted": True, "removed": removed, "kept": kept})
             return

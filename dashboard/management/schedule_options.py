@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 
 from dashboard.management.arguments import add_options
 from dashboard.management.base import add_yes_option
-from dashboard.management.resource_command import SETTING_PREFIX, SettingsCommand
+from dashboard.management.resource_command import RISK_OPTION, SETTING_PREFIX, SettingsCommand
 from dashboard.management.text import printable
 from dashboard.resources.schedules import PING_COLUMNS, PLAIN_COLUMNS, SCHEDULES, Retention
 from jobs.restore.refresh.script import read_script
@@ -37,13 +37,12 @@ class ScheduleCommand(SettingsCommand):
         self.offer(parser, "timezone", metavar="ZONE")
         self.offer(parser, "storages", "--storage", metavar="NAME")
         self.offer(parser, "encrypt_to", metavar="KEY")
-        self.offer(parser, "allow_unencrypted", action="store_true")
         self.offer(parser, "refresh", metavar="TARGET")
         self.offer(
             parser, "refresh_sql", type=_sql_file, metavar="FILE", note="The file (- for stdin) is read now."
         )
         for name in ("skip_overlap", *PLAIN_COLUMNS):
-            self.offer(parser, name)
+            self.offer(parser, name, **RISK_OPTION if name == "accept" else {})
         for name in PING_COLUMNS:
             self.offer(parser, name, metavar="URL")
         retention = parser.add_argument_group("retention (a backup is kept if any rule keeps it)")

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from difflib import get_close_matches
 from functools import cache
-from typing import Annotated, Any, Generic, TypeVar, cast
+from typing import Annotated, Any, Generic, Literal, TypeVar, cast
 
 from django.contrib.auth.models import User
 from django.db import IntegrityError, models
@@ -49,11 +49,9 @@ class Settings(BaseModel):
 
 
 # It confirms one change, and is not stored.
-AllowUnencrypted = Annotated[
-    bool,
-    Field(
-        title="Allow unencrypted backups", description="Accept a storage that ends the backups' encryption."
-    ),
+AcceptUnencrypted = Annotated[
+    list[Literal["unencrypted"]],
+    Field(description="The risk `unencrypted` accepts a storage that ends the backups' encryption."),
 ]
 
 
@@ -63,7 +61,8 @@ def fields_of(declared: Mapping[str, Setting]) -> dict[str, Any]:
     for name, setting in declared.items():
         low, high = setting.limits or (None, None)
         value_type: Any = Annotated[setting.value_type, Field(ge=low, le=high)]
-        field = Field(setting.default, title=setting.label, description=setting.help)
+        default = [] if setting.default == () else setting.default
+        field = Field(default, title=setting.label, description=setting.help)
         found[setting.key or name] = (value_type | None if setting.nullable else value_type, field)
     return found
 
@@ -133,8 +132,8 @@ class Resource(ABC, Generic[Row]):
     def delete(self, row: Row, *, by: User) -> None:
         """Delete the object, but never a backup."""
 
-    def needs_allow_unencrypted(self, row: Row) -> bool:  # noqa: ARG002
-        """Return whether creating this object again would be refused without `allow_unencrypted`."""
+    def avoids_encryption(self, row: Row) -> bool:  # noqa: ARG002
+        """Return whether creating this object again would be refused unless it accepts `unencrypted`."""
         return False
 
 

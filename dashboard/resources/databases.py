@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Literal
 
@@ -12,7 +12,7 @@ from django.db.models import OuterRef, QuerySet, Subquery
 from pydantic import BaseModel, Field
 
 from dashboard.resources.base import (
-    AllowUnencrypted,
+    AcceptUnencrypted,
     Resource,
     Settings,
     current_row,
@@ -151,7 +151,7 @@ class DatabaseSettings(PublicDatabaseSettings):
         "",
         description="The tunnel's private key, without a passphrase. Default: the stored key, or a new one.",
     )
-    allow_unencrypted: AllowUnencrypted = False
+    accept: AcceptUnencrypted = []
 
 
 class LastBackup(BaseModel):
@@ -248,9 +248,9 @@ class Databases(Resource[Database]):
         row = current_row(visible_to(by, Database.objects.select_for_update(no_key=True)), row)
         return self._save(row, given_settings(self.settings, {"name": row.name, **changes}), by)
 
-    def delete(self, row: Database, *, by: User) -> None:
+    def delete(self, row: Database, *, by: User, accept: Sequence[str] = ()) -> None:
         """Delete the database and its schedules. Its backups are kept, and retention no longer applies."""
-        delete_database(row, by=by)
+        delete_database(row, by=by, accept=accept)
 
     def test(self, row: Database, *, by: User) -> dict[str, Any]:
         """Connect to the database, save the result and return it. A failed connection does not raise."""

@@ -31,7 +31,6 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
         )
     },
 }
-REQUEST_FIELDS["allow-unencrypted"] = "allow_unencrypted"
 FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
 FIELDS |= {flag: name for name, flag in FLAGS.items()}
 FIELDS |= {"search": "search", "match-underscores": "match_underscores"}

@@ -11,7 +11,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 from pydantic import Field, create_model
 
-from dashboard.resources.base import AllowUnencrypted, Resource, Settings, fields_of, parse_settings
+from dashboard.resources.base import AcceptUnencrypted, Resource, Settings, fields_of, parse_settings
 from jobs.access.names import refuse_url_as_name
 from jobs.errors import Conflict, InvalidValue, as_invalid_value
 from jobs.models import Database
@@ -45,7 +45,7 @@ class _ConvertedSettings(Settings):
         title="Second storage",
         description="A storage that gets a copy of base backups and WAL.",
     )
-    allow_unencrypted: AllowUnencrypted = False
+    accept: AcceptUnencrypted = []
     max_retained_wal: str | int = Field(
         exact_size(PitrSettings.max_retained_bytes),
         title="Limit on retained WAL",
@@ -116,7 +116,7 @@ class PitrServers(Resource[PitrServer]):
             connect_through(row, database, by=by)
         return _enable(database, given, by)
 
-    def needs_allow_unencrypted(self, row: PitrServer) -> bool:
+    def avoids_encryption(self, row: PitrServer) -> bool:
         is_readable = row.storage is not None and not row.storage.seal_to
         return is_readable and row.database is not None and has_encrypted_dumps(row.database)
 
@@ -145,14 +145,7 @@ def _enable(database: Database, given: _ConvertedSettings, by: User) -> PitrServ
             values["max_retained_bytes"] = parse_bytes(str(given.max_retained_wal))
     settings = replace(PitrSettings.defaults_for(server_for(database)), **values)
     try:
-        return enable_pitr(
-            database,
-            settings,
-            by=by,
-            connect=False,
-            name=given.name,
-            allow_unencrypted=given.allow_unencrypted,
-        )
+        return enable_pitr(database, settings, by=by, connect=False, name=given.name, accept=given.accept)
     except InvalidConninfo as error:
         raise InvalidValue("database", str(error)) from None
     except InvalidValue as error:

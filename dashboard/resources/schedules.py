@@ -15,7 +15,6 @@ from pydantic import BaseModel, BeforeValidator, Field, create_model
 
 from dashboard.resources.base import (
     SETTING_NAME,
-    AllowUnencrypted,
     Resource,
     Settings,
     fields_of,
@@ -141,7 +140,6 @@ class _ConvertedSettings(Settings):
         title="Encryption recipients",
         description="Public age keys (age1…), in addition to the storages' keys.",
     )
-    allow_unencrypted: AllowUnencrypted = False
     health_check_start: Url = Field(
         "", title="Start URL", description="The URL to call when a backup starts."
     )
@@ -266,11 +264,15 @@ class Schedules(Resource[Schedule]):
             database = find_database(by, given.database)
         plan = _plan(given, database, by, zone_given="timezone" in values)
         with _public_names():
-            return services.create(database, plan, by=by, allow_unencrypted=given.allow_unencrypted)
+            return services.create(database, plan, by=by)
 
     @transaction.atomic
-    def update(self, row: Schedule, changes: Mapping[str, Any], *, by: User) -> Schedule:
+    def update(
+        self, row: Schedule, changes: Mapping[str, Any], *, by: User, is_file: bool = False
+    ) -> Schedule:
+        """Change a schedule. Naming its refresh target again confirms a new address, except in a file."""
         require_role(by, Role.ADMIN)
+        confirm = "refresh" in changes and not is_file
         row = services.get_locked(row, by)
         stored = self.read(row)
         if changes.get("rerun_failed") == 0:  # A backup cannot give way without re-runs.
@@ -282,15 +284,15 @@ class Schedules(Resource[Schedule]):
         kept = None if "refresh" in changes else row.refresh_target
         plan = _plan(given, row.database, by, zone_given=True, current=current, refreshed=kept)
         with _public_names():
-            columns = services.validate(plan, row.database, row)
+            columns = services.validate(plan, row.database, row, confirm_refresh=confirm)
             if current == plan.storages and all(getattr(row, key) == new for key, new in columns.items()):
                 return row
-            return services.update(row, plan, by=by, allow_unencrypted=given.allow_unencrypted)
+            return services.update(row, plan, by=by, confirm_refresh=confirm)
 
     def delete(self, row: Schedule, *, by: User) -> None:
         services.delete(row, by=by)
 
-    def needs_allow_unencrypted(self, row: Schedule) -> bool:
+    def avoids_encryption(self, row: Schedule) -> bool:
         return encryption.avoids_encryption(row.database, list(row.storages.all()), row.seal_to)
 
     def run(self, row: Schedule, *, by: User) -> UUID:

@@ -19,13 +19,14 @@ from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.storages import find_default_storage, require_destination, usable_storages
 from jobs.catalog.usable_copies import lost_message
 from jobs.databases.admission_rules import dump_needs
-from jobs.errors import NotFound, ServiceError
+from jobs.errors import UNENCRYPTED, NotFound, ServiceError
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.queue.admission import need_columns
 from jobs.queue.history import record_event
+from jobs.risks.table import accepted_risks
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.util.text import uuid_or_none
 
@@ -48,12 +49,12 @@ def enqueue_backup(
     pin: bool = False,
     expire_days: int | None = None,
     schedule_name: str = "",
-    allow_unencrypted: bool = False,
+    accept: Sequence[str] = (),
 ) -> UUID:
     """Enqueue a backup on behalf of the database's owner, and return the job's id.
 
     The backup moves to the trash `expire_days` after it completes, but not while it is pinned. If the
-    database's other backups are encrypted, so is one without a schedule, unless `allow_unencrypted` is set.
+    database's other backups are encrypted, so is one without a schedule, unless it accepts `unencrypted`.
 
     Raise `InvalidFlags` with every problem in `flags` (see `DumpFlags`), `InvalidValue`
     for the label or the expiry, `NotFound`, or `ServiceError` if a manual backup's storage is lost or
@@ -68,7 +69,8 @@ def enqueue_backup(
         raise ServiceError(lost_message([chosen]))
     if schedule_id is None or storage is None:  # A schedule's job can fail over to its other storages.
         require_destination(storage or database.storage)
-    if schedule_id is None and not seal_to and not allow_unencrypted:
+    accepted = accepted_risks(accept)
+    if schedule_id is None and not seal_to and UNENCRYPTED not in accept:
         seal_to = inherited_recipients(database, storage)
     columns: dict[str, Any] = {"schedule_id": schedule_id, "slot": slot, "max_attempts": max_attempts}
     planned = plan_backup(database, flags, storage=storage, seal_to=seal_to, **columns)
@@ -77,7 +79,7 @@ def enqueue_backup(
         planned.payload["schedule_name"] = schedule_name
     planned.save(force_insert=True)
     record_event(planned.id, TimelineEvent.ENQUEUED)
-    record_action(by, "backup", database, job=str(planned.id))
+    record_action(by, "backup", database, job=str(planned.id), **accepted)
     return planned.id
 
 

@@ -33,8 +33,9 @@ REQUEUE_DELAY = 2.0  # seconds before any worker may claim the job again
 NO_DEFAULT = "There is no default storage, because DISABLE_LOCAL_STORAGE is set."
 SET_DEFAULT = "set STORAGE_BUCKET and the other STORAGE_* variables and restart pgbr"
 SELECT_ADVICE = f"Select a storage for the database (add one if there is none), or {SET_DEFAULT}."
-ALLOW_UNENCRYPTED_HELP = (
-    "Leave the backup unencrypted if its storage is, although the database's other backups are encrypted."
+ACCEPT_UNENCRYPTED_HELP = (
+    "The risk `unencrypted` leaves the backup unencrypted if its storage is, although the database's other "
+    "backups are encrypted."
 )
 
 

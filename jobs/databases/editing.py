@@ -21,8 +21,9 @@ from jobs.access.secrets import decrypt
 from jobs.databases import metadata_database
 from jobs.databases.admission_rules import update_queued_dumps
 from jobs.databases.conninfo import NEEDS_SSH_SERVER, parse_connection, set_connection, without_marker
-from jobs.errors import Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
+from jobs.errors import UNENCRYPTED, Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
 from jobs.models import Database, Storage
+from jobs.risks.table import accepted_risks
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.tls import InvalidClientCertificate, validate_pem, without_private_keys
 from pgbr.postgres.client.connection.url import SSLMODES, parse_url
@@ -81,7 +82,7 @@ class DatabaseChange:
     a key gets a new one. `may_reuse_password` is false for a remote user who did not enter the password.
 
     A caller that changes `storage` must pass the instance's `default_storage`. A storage that ends the
-    backups' encryption is refused, unless `given` has `allow_unencrypted`.
+    backups' encryption is refused, unless `accept` in `given` has that risk.
 
     Use it in a transaction. Raise `Forbidden` or `ServiceError` if `by` may not make the change.
     """
@@ -102,7 +103,7 @@ class DatabaseChange:
             if by.pk != database.user_id and not by.is_superuser:
                 raise ServiceError("Only a pgbr superuser can add a database for another user.")
         given = {name: value for name, value in given.items() if name not in SECRETS or value.strip()}
-        allow_unencrypted = given.pop("allow_unencrypted", False)
+        self.accept = given.pop("accept", ())
         self.database = _row_to_add(database, given) if self.is_new else database
         self.by = by
         self.errors: dict[str, InvalidValue] = {}
@@ -117,7 +118,7 @@ class DatabaseChange:
         self._complete_keys(given)
         self._choose_tls_mode(given)
         dbname = self._check_connection()
-        if not (self.is_new or allow_unencrypted):
+        if not (self.is_new or UNENCRYPTED in self.accept):
             self._check_encryption(default_storage)
         if not may_reuse_password and self._is_other_ssh_server():
             message = "The stored password is not sent through another SSH server. Give the URL again."
@@ -154,9 +155,8 @@ class DatabaseChange:
         effects = []
         if "storage" in changed and row.schedules.filter(storages=None).exists():
             effects.append(f"changed the storage that schedules of the database {row.name!r} write to")
-        record_action(
-            self.by, "change", row, effects=effects, **diff_fields(self.before, self.after, shown=AUDITED)
-        )
+        detail = diff_fields(self.before, self.after, shown=AUDITED) | accepted_risks(self.accept)
+        record_action(self.by, "change", row, effects=effects, **detail)
         return row
 
     def _refuse(self, name: str, message: str) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
+from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
@@ -16,11 +17,14 @@ from jobs.databases.conninfo import conninfo_for, parse_connection, save_connect
 from jobs.databases.editing import DatabaseChange
 from jobs.databases.memberships import joinable_owners
 from jobs.databases.metadata_database import reject_own_database, run_directly
-from jobs.errors import NotFound
-from jobs.models import Database
+from jobs.errors import Conflict, NotFound
+from jobs.models import Database, MigrationJob, RestoreJob
+from jobs.risks.found import FoundRisk
+from jobs.risks.table import accepted_risks
 from jobs.runtime import scratch
 from jobs.runtime.request_limits import CONNECT_SECONDS, inspection_limit
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
@@ -28,7 +32,9 @@ from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.privileges import missing_privileges
 from pgbr.postgres.introspect import server
 from pgbr.postgres.versions import support_note
+from pgbr.util.text import join_first
 
+MAX_LISTED = 5
 MAX_SESSION_SECONDS = 60.0
 ROLE_WITHOUT_CREATEDB = """
 SELECT pg_catalog.quote_ident(rolname) FROM pg_catalog.pg_roles
@@ -75,8 +81,8 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
 
 
 @transaction.atomic
-def delete_database(database: Database, *, by: User) -> None:
-    """Remove a database and its schedules from pgbr. Raise `Forbidden` or `NotFound`.
+def delete_database(database: Database, *, by: User, accept: Sequence[str] = ()) -> None:
+    """Remove a database and its schedules from pgbr. Raise `Conflict`, `Forbidden` or `NotFound`.
 
     Its backups and their history are kept. Retention belongs to the schedules, so it no longer applies: a
     backup stays until someone deletes it, or until its own expiry date if it has one.
@@ -85,8 +91,29 @@ def delete_database(database: Database, *, by: User) -> None:
     row = visible_to(by, Database.objects.select_for_update().filter(pk=database.pk)).first()
     if row is None:
         raise NotFound(f"There is no database named {database.name!r}.")
-    record_action(by, "delete", row)
+    for risk in deletion_risks(row):
+        if risk.name not in accept:
+            raise Conflict(risk.text)
+    record_action(by, "delete", row, **accepted_risks(accept))
     row.delete()
+
+
+def deletion_risks(database: Database) -> list[FoundRisk]:
+    """Return the risk of removing a database through which jobs reach the data that they keep."""
+    jobs = (
+        RestoreJob.objects.filter(database=database),
+        MigrationJob.objects.filter(target_database=database),
+    )
+    kept: dict[str, UUID] = {}
+    for rows in jobs:
+        for column in ("kept_name", "temporary_name"):
+            kept.update(rows.exclude(**{column: None}).values_list(column, "id"))
+    if not kept:
+        return []
+    listed = join_first([f'"{name}" (job {job_id})' for name, job_id in kept.items()], MAX_LISTED)
+    message = f"Without {database.name!r}, pgbr could neither use nor drop this data on its server: {listed}."
+    remedy = f"Undo the job, or drop its data on its page or with `{command('undo')} --drop`."
+    return [FoundRisk("undo-lost", message, list(kept), remedy=remedy)]
 
 
 def check_connection(database: Database) -> dict[str, Any]:

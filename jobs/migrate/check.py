@@ -27,6 +27,7 @@ from jobs.restore.preflight.run import is_blocked
 from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.runtime.lock_watch import WatchedServer, watch_locks
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
+from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.restore.flags import RestoreFlags
 
 WATCH_SECONDS = 1.0  # The least time for which the source is watched for writes.
@@ -68,12 +69,9 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         pipe.try_money_as_c()
         spec = migration_spec(pipe, pipe.outline(), restore_flags, order.mode)
         # The worker reports these among the warnings of the source.
-        missing = (
-            Finding("warn", "Some rows will not be migrated", prefix_dump_flags(text))
-            for text in source.missing_rows.warnings()
-        )
-        cautions = (Finding("warn", prefix_dump_flags(text).rstrip(".")) for text in source.cautions)
-        spec = replace(spec, source_findings=(*missing, *cautions))
+        texts = [*MissingRows(row_security=source.missing_rows.row_security).warnings(), *source.cautions]
+        cautions = [Finding("warn", prefix_dump_flags(text).rstrip(".")) for text in texts]
+        spec = replace(spec, source_findings=(*spec.source_findings, *cautions))
         inventory = partial(migration_inventory, source, dump_flags, spec.contents, directory, name)
         result = check_target(target, order.target_name, spec, inventory, stack)
         if not is_blocked(result.findings):

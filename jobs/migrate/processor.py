@@ -23,6 +23,7 @@ from jobs.queue.job import Job
 from jobs.restore.access_check.check import SourceAccess
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
+from jobs.restore.preflight.finding import Finding
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import find_database, parse_target
 from jobs.restore.resume import recover_committed, require_repeatable
@@ -41,6 +42,7 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags, PgToolsError
 from pgbr.postgres.dump.flags import DumpFlags
+from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dump.scope import scope_of
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.introspect.server import system_identifier
@@ -145,7 +147,9 @@ def _run_migration(
         contents = pipe.outline()
         spec = migration_spec(pipe, contents, request.restore, request.mode)
         preflight = run_locked_preflight(lock, spec, directory, control)
-        preflight.warnings += [*map(prefix_dump_flags, source.warnings), *warnings]
+        in_risk = _unreadable(source.missing_rows).warnings()
+        preflight.warnings += [prefix_dump_flags(text) for text in source.warnings if text not in in_risk]
+        preflight.warnings += warnings
         if earlier := recover_committed(lock, request.row, contents, preflight):
             yield earlier
             return
@@ -187,6 +191,20 @@ def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAcc
         yield Outcome(dict(outcome.columns) | {"size": transfer.size, "log": log}, outcome.also)
 
 
+def _unreadable(missing: MissingRows) -> MissingRows:
+    """Leave out the rows that row security hides, because the user has asked for that."""
+    return replace(missing, row_security=())
+
+
+def _missing_row_findings(missing: MissingRows) -> tuple[Finding, ...]:
+    texts = _unreadable(missing).warnings()
+    if not texts:
+        return ()
+    message = prefix_dump_flags(" ".join(["The migration leaves out some rows.", *texts]))
+    tables = [*missing.unlogged, *missing.children, *missing.compressed, *missing.hypertables]
+    return (Finding.of_risk(FoundRisk("rows-not-migrated", message, tables)),)
+
+
 def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
     size = pipe.source.bytes if pipe.staged else 0
     if flags.jobs > 1 and not pipe.staged:  # `Transfer` divides the work among several pg_restores.
@@ -204,6 +222,7 @@ def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode
         table_dump=bool(pipe.flags.tables),
         omits_privileges=pipe.flags.no_privileges,
         may_dump_as_c=pipe.money_as_c,
+        source_findings=_missing_row_findings(pipe.source.missing_rows),
     )
 
 

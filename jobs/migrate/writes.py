@@ -12,6 +12,7 @@ from jobs.databases.source import source_session
 from jobs.metadata.sql import sanitize_text
 from jobs.migrate.source_state import Relation, SourceState, read_state
 from jobs.restore.preflight.finding import Finding
+from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from jobs.runtime.request_limits import CONNECT_SECONDS
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -121,7 +122,8 @@ def activity_finding(before: Observation, after: Observation) -> Finding:
     tables = {*writes["tables"], *after["open_writes"]}
     if tables or writes["state"] == "written":
         seen = f"This check saw writes to {format_names(tables)}. " if tables else ""
-        return Finding("warn", "The source is being written to", seen + NOT_COPIED, STOP_WRITES)
+        message = f"The source is being written to. {seen}{NOT_COPIED}"
+        return Finding.of_risk(FoundRisk("source-written", message, sorted(tables), remedy=STOP_WRITES))
     if after["sessions"]:
         title = f"The source has {pluralize(after['sessions'], 'other session')}, which may write to it"
         return Finding("warn", title, NOT_COPIED, STOP_WRITES)

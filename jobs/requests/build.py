@@ -8,10 +8,11 @@ from typing import Any
 
 from django.contrib.auth.models import User
 
+from jobs.access.audit import object_type_of
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname
-from jobs.models import BackupJob, Database, PitrServer, Upload
+from jobs.models import ActivityEvent, BackupJob, Database, PitrServer, Upload
 from jobs.pitr.older_servers import find_target
 from jobs.pitr.recovery.enqueue import RecoveryOrder, default_target_name
 from jobs.pitr.recovery.latest import Moment
@@ -108,17 +109,28 @@ def build_recovery(
     in_options = flags.pop("source_database", "")
     source = source_database or in_options
     if not source and point is None:
-        source = default_source_database(named, server, into, by)
+        source = default_source_database(named, server, by)
     name = choices.name or default_target_name(server, into, source, point)
     return RecoveryOrder(server, source, at, point, into, choices.mode, name, flags, choices.keys, warnings)
 
 
-def default_source_database(name: str, server: PitrServer, into: Database, user: User) -> str:
+def default_source_database(name: str, server: PitrServer, user: User) -> str:
     """Return the name on the server of the database to recover, if the user gave only `name`.
 
-    This is the registered database `name`. The fallback is the one that connects to the server.
+    This is the registered database `name`. If only a server ever had that name, it is the database that
+    connects to the server. Raise `InvalidValue` if pgbr would have to guess.
     """
+    database: Database | None
     try:
-        return conninfo_for(find_database(user, name)).dbname
+        database = find_database(user, name)
     except NotFound:
-        return conninfo_for(server.database or into).dbname
+        # A server keeps the name of a deleted database, but connects through another one.
+        deletions = ActivityEvent.objects.filter(action="delete", object_type=object_type_of(Database))
+        database = None if deletions.filter(object_name=name).exists() else server.database
+    if database is None or not database.sealed_url:
+        raise InvalidValue(
+            "source_database",
+            f"pgbr does not know which of the server's databases {name!r} is. Give its name in PostgreSQL "
+            "with `--source-database`.",
+        )
+    return conninfo_for(database).dbname

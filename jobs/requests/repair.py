@@ -114,7 +114,7 @@ def build_time_repair(
         server, point = find_target(server, moment.at if moment else None, before, notify)
     if source_database is None and point is not None and point.database_name:
         source_database = point.database_name
-    database_name = _source_database(server, into, named, source_database, by)
+    database_name = _source_database(server, named, source_database, by)
     if point is not None:
         name, start = f"just before {format_time(point.time)}", State(at=point.time, point=point)
     else:
@@ -142,7 +142,7 @@ def until_time(
 ) -> RepairOrder:
     """Return the order as a period that ends at a time on `server`."""
     source = rules.require_start(order)
-    database_name = source.database_name or _source_database(server, order.database, named, None, by)
+    database_name = source.database_name or _source_database(server, named, None, by)
     source = replace(source, server=source.server or server, database_name=database_name)
     return replace(order, source=source.until(_state_at(moment, notify)))
 
@@ -305,8 +305,8 @@ def _ends(ids: list[TransactionId]) -> list[TransactionId]:
     return ids if len(ids) == 1 else [ids[0], ids[-1]]
 
 
-def _source_database(server: PitrServer, into: Database, named: str, given: str | None, by: User) -> str:
-    source = default_source_database(named, server, into, by) if given is None else given
+def _source_database(server: PitrServer, named: str, given: str | None, by: User) -> str:
+    source = default_source_database(named, server, by) if given is None else given
     if not source.isprintable() or not 0 < len(source.encode()) <= MAX_NAME_BYTES:
         raise InvalidValue(
             "source_database", "`--source-database` must be the name of a PostgreSQL database."

@@ -21,3 +21,4 @@ class Risk:
     effect: Effect
     meaning: str
     remedy: str
+    stops_refreshes: bool = False  # If so, the form of a schedule offers to accept it.

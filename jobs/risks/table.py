@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from jobs.errors import InvalidValue
 from jobs.risks import of_others, of_repairs, of_restores
@@ -17,3 +18,9 @@ def read_accepted(names: Iterable[str]) -> list[str]:
     if not RISKS.keys() >= set(accepted):
         raise InvalidValue("accept", f"`--accept` takes the name of a risk: {', '.join(sorted(RISKS))}.")
     return accepted
+
+
+def accepted_risks(names: Iterable[str]) -> dict[str, Any]:
+    """Return the entry for a payload and the audit log, if any. Raise `InvalidValue` for an unknown name."""
+    accepted = read_accepted(names)
+    return {"accept": accepted} if accepted else {}

@@ -22,7 +22,7 @@ UNSET = Unset.UNSET
 
 @dataclass(frozen=True)
 class Setting:
-    """A switch, a text or a whole number, according to the type of `default`.
+    """A switch, a text, a whole number or a list of texts, according to the type of `default`.
 
     - `group`: the part of the form in which it appears.
     - `key`: its name in commands, the API and files, if that is not the field's.
@@ -30,7 +30,7 @@ class Setting:
     - `nullable`: whether a number can be None.
     """
 
-    default: bool | int | str | None
+    default: bool | int | str | tuple[()] | None
     label: str
     help: str
     group: str = ""
@@ -40,6 +40,8 @@ class Setting:
 
     @property
     def value_type(self) -> type:
+        if isinstance(self.default, tuple):
+            return list[str]
         return int if self.default is None else type(self.default)
 
     def problem(self, value: object) -> str:

@@ -100,6 +100,7 @@ def _enqueue(schedule: Schedule, backup: BackupJob) -> UUID:
         "source_database_id": str(schedule.database_id),
         "target_name": schedule.refresh_address.rpartition("/")[2],
         **link,
+        **({"accept": schedule.accept} if schedule.accept else {}),
         **backup_payload(backup, schedule.user),
     }
     if (target := schedule.refresh_target) and target.user_id == schedule.user_id:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
@@ -30,11 +31,13 @@ from jobs.restore.scrubbed_target import unscrubbed_by_address
 from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.same_database import is_same_database
+from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
-from jobs.runtime.risk_log import RiskLog
+from jobs.runtime.risk_log import RiskLog, RiskStop
 from jobs.undo import operations
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.postgres.dump.standby import Standby
@@ -43,7 +46,7 @@ from pgbr.postgres.introspect.server import system_identifier
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.superuser import BLOCKED_ADVICE
 from pgbr.util.references import options_named
-from schedules.models import Schedule, unreviewed_columns
+from schedules.models import Schedule
 from schedules.refresh import rules
 from schedules.refresh.enqueue import schedule_of
 from schedules.refresh.new_columns import ColumnRecord, Columns, difference, read_columns, union
@@ -66,13 +69,15 @@ class Refresh:
     address: str
     script: list[Statement]
     schedule: Schedule
+    risks: list[FoundRisk]
 
 
 class RefreshProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        refresh = control.retry_on_outage(partial(_load, job, control.risks))
+        refresh = control.retry_on_outage(partial(_load, job))
         request = refresh.request
+        control.risks.add(*refresh.risks)
 
         def get_source(lock: TargetLock, _folder: Path) -> RestoreSource:
             with note_target_unchanged(request.row, control):
@@ -85,9 +90,10 @@ class RefreshProcessor:
                 return source
 
         def last_check() -> None:
-            now = control.retry_on_outage(partial(_load, job, control.risks))
+            now = control.retry_on_outage(partial(_load, job))
             if (now.address, now.script) != (refresh.address, refresh.script):
                 raise JobFailed(CHANGED)
+            control.risks.add(*now.risks)
             control.risks.decide()
 
         def adapt(prepared: PreparedRestore) -> PreparedRestore:
@@ -99,6 +105,9 @@ class RefreshProcessor:
             # Dropping the older copies needs the target's lock, so the restore releases it first.
             with restore_job(job, request, control, get_source, adapt) as outcome:
                 columns = dict(outcome.columns)
+        except RiskStop as stop:
+            stop.args = (f"{stop} {_lasting_acceptance(refresh.schedule, control.risks)}",)
+            raise
         except JobFailed as failure:
             failure.args = (str(failure).replace(BLOCKED_ADVICE, NEEDS_EXTENSION),)
             if options_named(str(failure)):
@@ -108,7 +117,7 @@ class RefreshProcessor:
         yield replace(outcome, columns=columns)
 
 
-def _load(job: Job, risks: RiskLog) -> Refresh:
+def _load(job: Job) -> Refresh:
     """Read the job's schedule and check that it may still run. Raises `JobFailed`."""
     row = RestoreJob.objects.get(id=job.id)
     schedule = schedule_of(row).select_related("user", "database__user", "refresh_target__user").first()
@@ -121,13 +130,20 @@ def _load(job: Job, risks: RiskLog) -> Refresh:
         raise JobFailed(str(error)) from error
     if (schedule.refresh_target_id, conninfo.dbname) != (row.database_id, row.target_name):
         raise JobFailed(CHANGED)
-    if not script:  # Another schedule may scrub the same target.
-        risks.add(*unscrubbed_by_address(conninfo, schedule.user_id))
     backup = load_backup(job, job.payload)
     if needs_private_key(backup):
         raise JobFailed(rules.NO_KEY)
     request = RestoreRequest(conninfo, conninfo.dbname, "replace", FLAGS, backup, None, row)
-    return Refresh(request, source, schedule.refresh_address, script, schedule)
+    # Another schedule may scrub the same target.
+    risks = [] if script else unscrubbed_by_address(conninfo, schedule.user_id)
+    return Refresh(request, source, schedule.refresh_address, script, schedule, risks)
+
+
+def _lasting_acceptance(schedule: Schedule, risks: RiskLog) -> str:
+    """Return a sentence with the command that makes a schedule accept the risks that stopped its refresh."""
+    names = sorted({*schedule.accept, *(risk.name for risk in risks.found.values() if risk.stops)})
+    words = shlex.join([schedule.name, *(f"--accept={name}" for name in names)])
+    return f"To accept that in every refresh, run `{command('schedule edit')} {words}`."
 
 
 def _may_be_source(lock: TargetLock, source: Conninfo, stored: BackupFile) -> bool:
@@ -212,6 +228,5 @@ def _last_record(loader: ArchiveLoader, schedule: Schedule, loaded: Columns) -> 
 
 
 def _save_record(loader: ArchiveLoader, schedule: Schedule, record: ColumnRecord) -> None:
-    columns = unreviewed_columns() | asdict(record)
     stored = Schedule.objects.filter(id=schedule.id)
-    loader.control.retry_on_outage(lambda: stored.update(refresh_columns=columns))
+    loader.control.retry_on_outage(lambda: stored.update(refresh_columns=asdict(record)))

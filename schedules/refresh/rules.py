@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from jobs.restore.refresh.script import clean_script, script_warnings
 from jobs.restore.target_server.protection import protected_by_address
 from jobs.services import find_database
 from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.postgres.dump.scope import DATA_ONLY, scope_of
@@ -43,10 +45,13 @@ def find_target(source: Database, name: str, by: User) -> Database:
     return visible_to(by, same_owner).first() or find_database(by, name)
 
 
-def validate_refresh(plan: Plan, source: Database, saved: Schedule | None = None) -> dict[str, Any]:
+def validate_refresh(
+    plan: Plan, source: Database, saved: Schedule | None, is_confirmed: bool
+) -> dict[str, Any]:
     """Return the refresh columns of a schedule. Raises `InvalidValue`.
 
     An unchanged target is accepted, so that its problems do not block other changes, such as disabling.
+    Unless `is_confirmed` is set, the stored address stays, even if the target was deleted and added again.
     """
     with as_invalid_value("refresh_sql", ScriptError):
         script = clean_script(plan.refresh_sql)
@@ -57,6 +62,9 @@ def validate_refresh(plan: Plan, source: Database, saved: Schedule | None = None
         except ServiceError as error:
             if saved is None or saved.refresh_target_id != target.pk:
                 raise InvalidValue("refresh", str(error)) from error
+            address = saved.refresh_address
+        may_be_same_target = saved is not None and saved.refresh_target_id in (target.pk, None)
+        if saved and saved.refresh_address and may_be_same_target and not is_confirmed:
             address = saved.refresh_address
         if plan.flags.get("format") == "plain" or scope_of(plan.flags).kind == DATA_ONLY:
             message = "A refresh needs backups that have the table definitions and are not in plain format."
@@ -77,10 +85,12 @@ def require_refreshable(schedule: Schedule) -> Conninfo:
         raise ServiceError(removed if schedule.refresh_address else "The schedule no longer has a target.")
     require_role(schedule.user, Role.OPERATOR)
     conninfo, address = _check_target(schedule.database, target)
-    if address != schedule.refresh_address:
+    # Up to 1.5.0, most addresses were confirmed without a pooler's user name.
+    if schedule.refresh_address not in (address, address.removeprefix(f"{conninfo.user}@")):
+        words = shlex.join([schedule.name, f"--refresh={target.name}"])
         raise ServiceError(
-            f"The URL of {target.name!r} no longer leads to {schedule.refresh_address}. To refresh its new "
-            "database, save the schedule with this target again."
+            f"The URL of {target.name!r} no longer leads to {schedule.refresh_address}. To refresh {address} "
+            f"instead, confirm it in the schedule's form, or run `{command('schedule edit')} {words}`."
         )
     return conninfo
 
@@ -139,17 +149,18 @@ def _check_target(source: Database, target: Database) -> tuple[Conninfo, str]:
     except (CannotDecrypt, InvalidConninfo) as error:
         raise ServiceError(str(error)) from error
     address = f"{conninfo.host_label}/{conninfo.dbname}"
+    # A pooler such as Supabase's chooses the server by a user name such as "postgres.project".
+    is_routed_by_user = "." in conninfo.user
     with suppress(CannotDecrypt, InvalidConninfo):  # The worker also compares their identities.
         own = conninfo_for(source)
         if shares_address(own, conninfo):
             if own.user == conninfo.user:
                 raise ServiceError(f"{target.name!r} is the schedule's source, so it cannot be refreshed.")
-            # A pooler such as Supabase's chooses the server by the user name, so that is part of the address.
             _require_different_servers(source, target)
-            address = f"{conninfo.user}@{address}"
+            is_routed_by_user = True
     if protected_by_address(conninfo, conninfo.dbname):
         raise ServiceError(f"{target.name!r} is protected, so it cannot be refreshed.")
-    return conninfo, address
+    return conninfo, f"{conninfo.user}@{address}" if is_routed_by_user else address
 
 
 def _require_different_servers(source: Database, target: Database) -> None:

@@ -47,24 +47,25 @@ def test_moving_to_an_unencrypted_storage_must_be_allowed(superuser, apply, call
 
     def move(allowed):
         """Request the move. Return the answer, and how it must name the way to allow the move."""
-        allow = {"allow_unencrypted": True} if allowed else {}
+        allow = {"accept": ["unencrypted"]} if allowed else {}
         if interface == "command":
-            flags = ["--allow-unencrypted"] * allowed
-            return call(f"edit_{kind}", name, "--storage=plain", *flags).err, "`--allow-unencrypted`"
+            flags = ["--accept=unencrypted"] * allowed
+            return call(f"edit_{kind}", name, "--storage=plain", *flags).err, "`--accept unencrypted`"
         if interface == "api":
             body = {"storage": "plain"} if kind == "database" else {"storages": ["plain"]}
-            return client_for(superuser).patch(f"/{kind}s/{name}", body | allow).text, "`allow_unencrypted`"
+            return client_for(superuser).patch(f"/{kind}s/{name}", body | allow).text, "`accept: unencrypted`"
         if interface == "file":
-            line = f"allow_unencrypted = {str(allowed).lower()}\n"
+            line = 'accept = ["unencrypted"]\n' * allowed
             moved = text.replace('storage = "vault"\n', f'storage = "plain"\n{line}')
             said = apply(moved if kind == "database" else f'{text}storages = ["plain"]\n{line}')
-            return said.err, "`allow_unencrypted`"
+            return said.err, "`accept: unencrypted`"
         url = reverse("admin:jobs_database_change", args=[schedule.database_id])
         entered = {"storage": plain.pk}
         if kind == "schedule":
             url = reverse("admin:schedules_schedule_edit", args=[schedule.pk])
             entered = {"storages__0__storage": plain.pk}
-        return submit(superuser, url, **entered, **allow).text, 'name="allow_unencrypted"'
+        box = "accept" if kind == "database" else "accept_unencrypted"
+        return submit(superuser, url, **entered, **{box: True} if allowed else {}).text, f'name="{box}"'
 
     answer, advice = move(allowed=False)
     assert "would be stored unencrypted" in answer
@@ -72,6 +73,8 @@ def test_moving_to_an_unencrypted_storage_must_be_allowed(superuser, apply, call
     assert recipients_of(Schedule.objects.get()) == [PUBLIC_KEY]
     move(allowed=True)
     assert recipients_of(Schedule.objects.get()) == []
+    assert Schedule.objects.get().accept == []  # It covers only this change.
+    assert ActivityEvent.objects.get(detail__accept=["unencrypted"]).object_name == name
 
 
 def test_python_api_refuses_to_remove_the_only_encrypted_storage(superuser, apply, storages):
@@ -92,7 +95,7 @@ def test_wal_of_a_database_with_encrypted_dumps_is_not_stored_unencrypted(superu
     assert "would be stored unencrypted" in apply(text).err
 
     assert not PitrServer.objects.exists()
-    assert apply(f"{text}allow_unencrypted = true").code == 0
+    assert apply(f'{text}accept = ["unencrypted"]').code == 0
 
 
 def test_file_that_omits_a_protection_keeps_it(superuser, apply, storages, authority):
@@ -221,13 +224,13 @@ def test_new_schedule_on_an_unencrypted_storage_must_be_allowed(superuser, apply
     apply(f'{storages}{SHOP}storage = "vault"\n')
     arguments = ("add_schedule", "hourly", "--database=shop", "--cron=@hourly", "--storage=plain")
 
-    assert "--allow-unencrypted" in call(*arguments).err
+    assert "--accept unencrypted" in call(*arguments).err
     assert not Schedule.objects.exists()
-    assert call(*arguments, "--allow-unencrypted").code == 0
+    assert call(*arguments, "--accept=unencrypted").code == 0
 
 
 def test_export_allows_what_is_already_unencrypted(superuser, apply, call, storages):
-    allowed = "allow_unencrypted = true\n"
+    allowed = 'accept = ["unencrypted"]\n'
     schedule = f'{NIGHTLY}storages = ["plain"]\n{allowed}'
     apply(f'{storages}{SHOP}storage = "vault"\n{schedule}[pitr.shop]\nstorage = "plain"\n{allowed}')
     exported = call("export_config").out.replace("PGBR_DATABASE_SHOP_URL", "SHOP_URL")

@@ -45,7 +45,7 @@ LIKE_OPTIONS = {
         "schedule add",
         "cron timezone skip_missed skip_overlap rerun_failed give_way keep.last keep.days keep.hourly "
         "keep.daily keep.weekly keep.monthly keep.yearly keep_tested keep_failed drill_every drill_days "
-        "refresh refresh_sql refresh_strict",
+        "refresh refresh_sql refresh_strict accept",
     ),
     "pitr": (
         "pitr enable",

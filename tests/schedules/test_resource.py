@@ -31,12 +31,13 @@ def test_every_schedule_setting_survives_a_json_round_trip(
     drills = {"drill_every": 3, "drill_days": 7, "keep_proven": False}
     staging = Database.objects.create(user=user, name="staging", sealed_url=encrypt(f"{URL}_staging"))
     refresh = {"refresh_target": staging, "refresh_sql": "DELETE FROM people;", "refresh_strict": False}
+    refresh["accept"] = ["failed-drill"]
     plan = Plan(**vars(full) | drills | refresh | {"enabled": False, "rerun_failed": 2, "give_way": True})
     default = Plan("", "")
     assert all(getattr(plan, each.name) != getattr(default, each.name) for each in fields(Plan))
     first = services.create(database, plan, by=user)
     values = SCHEDULES.read(first)
-    assert {*values, "allow_unencrypted"} == SCHEDULES.settings.model_fields.keys()
+    assert values.keys() == SCHEDULES.settings.model_fields.keys()
     assert values["keep"] == {"last": 3, "daily": 7, "bytes": "1TB"}
     SCHEDULES.delete(first, by=user)
 
@@ -134,7 +135,6 @@ def test_health_check_urls_are_hidden_from_schedule_output_and_the_audit_log(
     assert "hunter2" not in json.dumps([described, list(ActivityEvent.objects.values_list("detail"))])
     assert SCHEDULES.settings.model_fields.keys() - described.keys() == {
         *SCHEDULES.secrets,
-        "allow_unencrypted",
     }
 
 

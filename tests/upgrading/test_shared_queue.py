@@ -65,12 +65,13 @@ def test_encrypted_settings_are_restored_or_the_backup_is_not_imported(
         assert number(server, "imported", "SHOW app.signing") == "marker"
 
 
-def test_a_scrubbed_refresh_fails_until_a_new_worker_runs_it(check_out, empty_database, server, tmp_path):
+@pytest.mark.parametrize("scrubs", [True, False])
+def test_a_refresh_fails_until_a_new_worker_runs_it(check_out, empty_database, server, tmp_path, scrubs):
     (tmp_path / "scrub.sql").write_text("UPDATE users SET email = 'nobody'")
     with installed(check_out(RELEASE), empty_database(), server) as new:
         old = replace(new)
         old.run("database", "add", "staging", "--url", server.superuser_url("staging"))
-        refresh = ("--refresh=staging", f"--refresh-sql={tmp_path}/scrub.sql", "--yes")
+        refresh = ["--refresh=staging", "--yes", *[f"--refresh-sql={tmp_path}/scrub.sql"] * scrubs]
         old.run("schedule", "add", "nightly", "--database=shop", "--cron=0 0 29 2 *", *refresh)
         new.upgrade()
 
@@ -86,5 +87,5 @@ def test_a_scrubbed_refresh_fails_until_a_new_worker_runs_it(check_out, empty_da
 
         with new.working():
             new.run("job", "rerun", failed["id"], "--yes")
-        assert number(server, "staging", "TABLE users") == "nobody"
+        assert number(server, "staging", "TABLE users") == ("nobody" if scrubs else "real")
         assert number(server, "staging", "SELECT count(*) FROM log") == 0

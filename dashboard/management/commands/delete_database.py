@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from dashboard.management.resource_command import DeleteCommand
+from collections.abc import Mapping
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.core.management.base import CommandParser
+
+from dashboard.management.resource_command import RISK_OPTION, DeleteCommand
 from dashboard.resources.databases import DATABASES
 from jobs.models import BackupJob, Database
 from jobs.models.api import ApiToken
@@ -15,6 +21,14 @@ from schedules.models import Schedule
 class Command(DeleteCommand):
     help = "Remove a database and its schedules from pgbr. Its backups and the database itself are kept."
     resource = DATABASES
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        meaning = "The risk `undo-lost` accepts that data which is kept for Undo stays on the server."
+        parser.add_argument("--accept", default=[], help=meaning, **RISK_OPTION)
+        super().add_arguments(parser)
+
+    def delete(self, row: Database, user: User, options: Mapping[str, Any]) -> None:
+        DATABASES.delete(row, by=user, accept=options["accept"])
 
     def consequences(self, row: Database) -> tuple[str, str]:
         removed = "the saved connection, certificates and limits"

@@ -12,6 +12,7 @@ from django.db import transaction
 
 from dashboard.management import text
 from dashboard.management.base import Refused, UserCommand, account_options
+from jobs.access.roles import Role, require_role
 from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
@@ -79,12 +80,13 @@ class Command(UserCommand):
 
 def _copy_schedule(database: Database, name: str, user: User) -> str:
     """Copy a schedule for each database on the server that has none, and return what was done."""
+    require_role(user, Role.ADMIN)
     template = services.find(database.user, name)
     rows = unscheduled_databases(database)
     if not rows:
         return "No database needs a schedule."
     for row in rows:
-        scope = services.create(row, copied_plan(template, row), by=user, allow_unencrypted=True).scope
+        scope = services.create_unasked(row, copied_plan(template, row), by=user).scope
     copied = f"Copied the schedule {name} for {format_names(row.name for row in rows)}."
     return copied if scope.is_complete else f"{copied} Their backups are {scope.description}."
 

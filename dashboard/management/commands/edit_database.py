@@ -12,7 +12,7 @@ from django.db import transaction
 from dashboard.management import ssh_options
 from dashboard.management.commands.discover import warn_of_unscheduled
 from dashboard.management.database_options import DatabaseCommand, format_facts
-from dashboard.management.resource_command import EditCommand
+from dashboard.management.resource_command import RISK_OPTION, EditCommand
 from dashboard.resources.databases import DATABASES
 from jobs.databases import editing
 from jobs.databases.conninfo import tunnel_key_line
@@ -27,7 +27,7 @@ class Command(DatabaseCommand, EditCommand):
         super().add_arguments(parser)
         self.add_connection_options(parser)
         self.offer(parser, "storage", metavar="NAME")
-        self.offer(parser, "allow_unencrypted", action="store_true")
+        self.offer(parser, "accept", **RISK_OPTION)
         self.offer(parser, "protected")
         self.offer(parser, "target_only")
         self.offer(parser, "time_limit_minutes", "--time-limit", metavar="MINUTES")

@@ -12,7 +12,7 @@ from django.core.management.base import CommandParser
 
 from dashboard.management.arguments import require_text
 from dashboard.management.base import Refused, UserCommand, add_yes_option
-from dashboard.management.resource_command import add_declared, add_setting, given_values
+from dashboard.management.resource_command import RISK_OPTION, add_declared, add_setting, given_values
 from dashboard.management.results import no_worker_message
 from dashboard.management.text import format_time, printable
 from dashboard.resources.pitr import PitrServerSettings
@@ -65,7 +65,7 @@ class Command(UserCommand):
         offer = partial(add_declared, parser, PitrServerSettings)
         offer("keep_days")
         offer("storage", metavar="NAME")
-        offer("allow_unencrypted", action="store_true")
+        offer("accept", **RISK_OPTION)
         offer("upload_seconds", "--upload-interval", metavar="SECONDS")
         offer("base_backup_cron", metavar="CRON")
         for name, (metavar, flag, text) in REMOVABLE.items():
@@ -136,8 +136,8 @@ class Command(UserCommand):
         self, database: Database, settings: PitrSettings, user: User, options: Mapping[str, Any]
     ) -> PitrServer:
         known = server_for(database)
-        allow_unencrypted = given_values(options).get("allow_unencrypted", False)
-        save = partial(enable_pitr, database, settings, by=user, allow_unencrypted=allow_unencrypted)
+        accept = given_values(options).get("accept", ())
+        save = partial(enable_pitr, database, settings, by=user, accept=accept)
         try:
             server = save(delete_now=options["delete_now"])
         except ConfirmationRequired as needed:
@@ -253,7 +253,7 @@ def _changed(settings: PitrSettings, given: Mapping[str, Any], options: Mapping[
 def _given_settings(user: User, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings that the options give, as fields of `PitrSettings`."""
     given = given_values(options)
-    given.pop("allow_unencrypted", None)
+    given.pop("accept", None)
     if "storage" in given:
         given["storage"] = find_allowed_storage(given["storage"], user)
     if "second_storage" in given:

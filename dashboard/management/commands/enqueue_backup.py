@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 from dashboard.management.arguments import add_options, given_options
 from dashboard.management.base import JobCommand
 from jobs import services
-from jobs.catalog.storages import ALLOW_UNENCRYPTED_HELP
+from jobs.catalog.storages import ACCEPT_UNENCRYPTED_HELP
 from jobs.models import Database
 from pgbr.command_names import actions_of
 from pgbr.invocation import command
@@ -42,7 +42,9 @@ class Command(JobCommand):
             help="move the backup to the trash N days after it completes. With --pin, this applies only once "
             "it is unpinned",
         )
-        parser.add_argument("--allow-unencrypted", action="store_true", help=ALLOW_UNENCRYPTED_HELP)
+        parser.add_argument(
+            "--accept", action="append", default=[], metavar="RISK", help=ACCEPT_UNENCRYPTED_HELP
+        )
         super().add_arguments(parser)
         add_options(parser, FIELDS, DumpFlags, GROUP_TITLES)
 
@@ -51,7 +53,7 @@ class Command(JobCommand):
         database = _find_database(user, options["name"])
         storage = services.find_storage(database, options["storage"]) if options["storage"] else None
         flags = given_options(FIELDS, options)
-        keep = {name: options[name] for name in ("label", "pin", "expire_days", "allow_unencrypted")}
+        keep = {name: options[name] for name in ("label", "pin", "expire_days", "accept")}
         job_id = services.enqueue_backup(database, flags, by=user, storage=storage, **keep)
         if options["pin"] and options["expire_days"]:
             self.print_notice("The backup is pinned, so --expire-days applies only once it is unpinned.")

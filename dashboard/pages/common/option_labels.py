@@ -145,7 +145,6 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
         "into": _Control("Database"),
         "key-file": _Control(PRIVATE_KEY_LABEL),
         "reset-recovery-setting": _Control(RECOVERY_SETTINGS_LABEL),
-        "allow-unencrypted": _Control("Allow unencrypted backups"),
         "allow-unlimited-wal": _Control("Allow unlimited WAL", suffix=" in the server's settings"),
         "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),
     }

@@ -8,6 +8,7 @@ from django import forms
 
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.resources.base import Settings, declaration
+from jobs.errors import UNENCRYPTED
 
 
 def setting_text(model: type[Settings], name: str) -> dict[str, Any]:
@@ -28,3 +29,14 @@ def setting_field(model: type[Settings], name: str, **overrides: Any) -> forms.F
         return field(**shared | limits | overrides)
     line = {"max_length": declared.get("maxLength"), "widget": forms.TextInput(NO_AUTOFILL_ATTRS)}
     return forms.CharField(**shared | line | overrides)
+
+
+class UnencryptedBox(forms.BooleanField):
+    """The box that accepts the end of encryption. Its cleaned value is the list of accepted risks."""
+
+    def __init__(self) -> None:
+        help_text = "Accept a storage that ends the backups' encryption."
+        super().__init__(required=False, label=f"Accept: {UNENCRYPTED}", help_text=help_text)
+
+    def clean(self, value: Any) -> list[str]:
+        return [UNENCRYPTED] if super().clean(value) else []

@@ -39,6 +39,7 @@ from jobs.databases.conninfo import (
     usable_conninfo,
 )
 from jobs.databases.editing import CERTIFICATES, CONNECTION, DISCOVERY, LIMITS
+from jobs.databases.registration import deletion_risks
 from jobs.health.problems import Scope
 from jobs.health.protection import is_only_target, protections
 from jobs.history.bulk_delete import DeletionSelection
@@ -170,7 +171,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
             return [(None, {"fields": VIEW_ONLY_FIELDS})]
         expanded = {TUNNEL_TITLE: {"fields": TUNNEL_FIELDS}} if obj and obj.ssh else {}
         if obj and (storage := obj.storage or find_default_storage()) and storage.seal_to:
-            expanded["Backups"] = {"fields": ["storage", "allow_unencrypted", "target_only"]}
+            expanded["Backups"] = {"fields": ["storage", "accept", "target_only"]}
         return [
             (title, expanded.get(str(title), rest)) for title, rest in super().get_fieldsets(request, obj)
         ]
@@ -301,7 +302,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
         done = f"{database.name} was removed from pgbr. Its backups are kept."
         with collect_notes() as notes:
             plan = _delete_confirmation(database)
-            response = self.confirm_delete(request, database, plan, done, delete_database)
+            delete = partial(delete_database, accept=request.POST.getlist("accept"))
+            response = self.confirm_delete(request, database, plan, done, delete)
         _show_notes(request, notes)
         return response
 
@@ -325,6 +327,7 @@ def _delete_confirmation(database: Database) -> Confirmation:
     return Confirmation(
         title=f"Delete the database {database.name} from pgbr",
         word=database.name,
+        risks=deletion_risks(database),
         lost=[
             "The saved connection URL, certificates and limits.",
             "Its schedules. No more automatic backups will run.",

@@ -13,7 +13,7 @@ from django.utils.module_loading import import_string
 from dashboard.pages.common.base import TypedModelForm, current_user
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
-from dashboard.pages.common.setting_fields import setting_field, setting_text
+from dashboard.pages.common.setting_fields import UnencryptedBox, setting_field, setting_text
 from dashboard.pages.common.ssh_fields import KeptInput, KeptPasswordInput, KeptTextarea
 from dashboard.pages.databases.tunnel_fields import TunnelFields
 from dashboard.resources.databases import SETTING_NAMES, DatabaseSettings
@@ -121,7 +121,7 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
     client_key = forms.CharField(label="Client key", required=False, widget=KeptTextarea())
     max_minutes = setting_field(DatabaseSettings, "time_limit_minutes")
     max_rate = setting_field(DatabaseSettings, "bandwidth_limit_mb")
-    allow_unencrypted = setting_field(DatabaseSettings, "allow_unencrypted")
+    accept = UnencryptedBox()
 
     class Meta:
         model = Database
@@ -157,7 +157,7 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
         # Only edited fields count, so that defaults do not replace an imported database's settings.
-        known = {*public_settings(self.instance), "client_key", "allow_unencrypted"}
+        known = {*public_settings(self.instance), "client_key", "accept"}
         edited = known.intersection(self.changed_data, values)
         given = {name: [values[name]] if name in PATTERN_FIELDS else values[name] for name in edited}
         if not given.get("name"):

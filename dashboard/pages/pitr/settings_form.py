@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from dashboard.pages.common.option_labels import RECOVERY_SETTINGS_LABEL
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
-from dashboard.pages.common.setting_fields import setting_field, setting_text
+from dashboard.pages.common.setting_fields import UnencryptedBox, setting_field, setting_text
 from dashboard.pages.schedules.timing import clean_zone
 from dashboard.resources.pitr import PitrServerSettings
 from jobs.catalog.storages import is_disabled
@@ -75,7 +75,7 @@ class SettingsForm(RecoverySettingsForm):
         empty_label="None",
         **setting_text(PitrServerSettings, "second_storage"),
     )
-    allow_unencrypted = _field("allow_unencrypted")
+    accept = UnencryptedBox()
     upload_seconds = _field("upload_seconds")
     allow_unlimited_wal = _field("allow_unlimited_wal")
     base_backup_cron = _field("base_backup_cron", required=True)
@@ -132,7 +132,7 @@ class SettingsForm(RecoverySettingsForm):
             return self.current
         values = dict(self.cleaned_data)
         values.pop("delete_now", None)
-        del values["allow_unencrypted"]
+        del values["accept"]
         return PitrSettings(**values)
 
     @property

@@ -290,7 +290,7 @@ def _save(request: HttpRequest, database: Database, form: SettingsForm) -> PitrS
             by=user,
             delete_now=form.deletes_now,
             confirm=typed,
-            allow_unencrypted=form.cleaned_data["allow_unencrypted"],
+            accept=form.cleaned_data["accept"],
         )
     except ConfirmationRequired as needed:
         form.unconfirmed = needed

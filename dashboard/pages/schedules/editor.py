@@ -127,7 +127,7 @@ class ScheduleEditor:
         except CronError as error:
             parts.timing.add_error(None, str(error))
         except EncryptionWouldEnd as error:
-            parts.encryption.add_error("allow_unencrypted", with_labels(str(error)))
+            parts.encryption.add_error("accept_unencrypted", with_labels(str(error)))
         except USER_ERRORS as error:
             if isinstance(error, InvalidValue) and error.field in parts.refresh.fields:
                 parts.refresh.add_error(error.field, str(error))
@@ -146,17 +146,14 @@ class ScheduleEditor:
     def _create_or_update(self, parts: ScheduleForms) -> tuple[Schedule, str]:
         """Save the schedule, and return it with a description of the backups that now expire, or ""."""
         expiry = None
-        allow = parts.encryption.cleaned_data["allow_unencrypted"]
         if self.schedule is None:
             row = None
             plan = _leave_defaults_open(parts.plan(enabled=True))
-            saved = services.create(
-                parts.name.cleaned_data["database"], plan, by=self.by, allow_unencrypted=allow
-            )
+            saved = services.create(parts.name.cleaned_data["database"], plan, by=self.by)
         else:
             row = Schedule.objects.select_for_update().filter(pk=self.schedule.pk).first() or self.schedule
             expiry = ExpiryCheck(row)
-            saved = services.update(row, parts.plan(enabled=row.enabled), by=self.by, allow_unencrypted=allow)
+            saved = services.update(row, parts.plan(enabled=row.enabled), by=self.by, confirm_refresh=True)
         needed = rules.confirmation(row, saved)
         if needed and parts.refresh.cleaned_data["confirm_refresh"] != needed.name:
             raise InvalidValue("confirm_refresh", f"{needed.consequence}. Type {needed.name} to confirm.")

@@ -184,6 +184,8 @@ class ScheduleForms:
         `enabled` is used for an existing schedule, whose form has no such field.
         """
         when, run_options = self.timing.cleaned_data, self.run_options.cleaned_data
+        refresh = self.refresh.settings()
+        refresh["accept"] = [*refresh["accept"], *self.encryption.cleaned_data["accept_unencrypted"]]
         return Plan(
             name=self.name.cleaned_data["name"],
             cron_expression=when["expression"],
@@ -199,7 +201,7 @@ class ScheduleForms:
             refresh_sql=self.refresh.cleaned_data["refresh_sql"],
             **self.run_options.settings(),
             **self.drills.settings(),
-            **self.refresh.settings(),
+            **refresh,
         )
 
 

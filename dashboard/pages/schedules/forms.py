@@ -10,10 +10,11 @@ from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
-from dashboard.pages.common.setting_fields import setting_field, setting_text
+from dashboard.pages.common.setting_fields import UnencryptedBox, setting_field, setting_text
 from dashboard.pages.restore.forms import DatabaseChoice, only_database_id
 from dashboard.resources.schedules import PLAIN_COLUMNS, ScheduleSettings
 from jobs.models import Database
+from jobs.risks.table import RISKS
 from jobs.services import ServiceError
 from pgbr.crypto.age import InvalidAgeKey, parse_public_keys
 from schedules.models import Schedule
@@ -140,6 +141,12 @@ class RefreshForm(GroupForm):
         strip=False,
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 6, "class": "vLargeTextField"}),
     )
+    accept = forms.MultipleChoiceField(
+        label=SETTINGS["accept"].label,
+        required=False,
+        widget=forms.CheckboxSelectMultiple,
+        help_text="A refresh goes ahead although it has these risks. Any other stops it.",
+    )
     confirm_refresh = forms.CharField(
         label="Confirmation",
         required=False,
@@ -149,7 +156,13 @@ class RefreshForm(GroupForm):
 
     def __init__(self, by: User, databases: QuerySet[Database], *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.fields["confirm_refresh"] = self.fields.pop("confirm_refresh")  # It comes last.
+        for name in ("accept", "confirm_refresh"):  # They come last.
+            self.fields[name] = self.fields.pop(name)
+        ticked = self["accept"].value() or ()
+        offered = [risk for risk in RISKS.values() if risk.stops_refreshes or risk.name in ticked]
+        self.fields["accept"].choices = [  # type: ignore[attr-defined]
+            (risk.name, f"{risk.name}: {risk.meaning}") for risk in offered
+        ]
         field = self.fields["refresh"]
         assert isinstance(field, DatabaseChoice)  # noqa: S101
         field.queryset, field.viewer_id = databases.select_related("user").order_by("name"), by.pk
@@ -164,7 +177,7 @@ class EncryptionForm(forms.Form):
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "class": "vLargeTextField"}),
         **setting_text(ScheduleSettings, "encrypt_to"),
     )
-    allow_unencrypted = setting_field(ScheduleSettings, "allow_unencrypted")
+    accept_unencrypted = UnencryptedBox()
 
     def clean_seal_to(self) -> str:
         try:

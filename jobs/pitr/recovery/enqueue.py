@@ -36,12 +36,13 @@ from jobs.pitr.wal.upload_interval import extra_lag, request_upload
 from jobs.pitr.windows import RecoveryPlan, plan_recovery, usable_bases
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.restore.acceptance import accepted_risks, require_checks
+from jobs.restore.acceptance import require_checks
 from jobs.restore.check import CheckResult, add_queue_warning
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import sort_by_severity
 from jobs.restore.target_server import names
+from jobs.risks.table import accepted_risks
 from jobs.runtime.request_limits import interactive_call
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.restore.flags import RestoreFlags

@@ -7,7 +7,7 @@ servers are contacted only after it has committed.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -68,14 +68,14 @@ def save_database(change: DatabaseChange) -> Database:
 
 @transaction.atomic
 @one_message()
-def delete_database(database: Database, *, by: User) -> None:
+def delete_database(database: Database, *, by: User, accept: Sequence[str] = ()) -> None:
     """Remove a database like `jobs.databases.registration.delete_database`, without abandoning a slot."""
     require_role(by, Role.ADMIN)
     row = visible_to(by, Database.objects.select_for_update().filter(pk=database.pk)).first()
     if row is None:
         raise NotFound(f"There is no database named {database.name!r}.")
     release([row], by)
-    registration.delete_database(row, by=by)
+    registration.delete_database(row, by=by, accept=accept)
 
 
 def release(databases: Collection[Database], by: User) -> None:

@@ -62,7 +62,7 @@ class Move:
         if entry.protected or entry.watch or entry.managed_by or entry.schedules.exists():
             return False
         unfinished = Q(status__in=[Status.PENDING, Status.RUNNING])
-        keeps_previous = Q(kept_name__isnull=False)
+        keeps_previous = Q(kept_name__isnull=False) | Q(temporary_name__isnull=False)
         awaits_switch = Q(status=Status.COMPLETED, switched_at=None) & ~Q(target_name=self.job.target_name)
         users = (
             RestoreJob.objects.filter(unfinished | keeps_previous | awaits_switch, database=entry),

@@ -46,7 +46,7 @@ FILTERS = """concat((
 
 
 def keep_publications(loader: ArchiveLoader, target: Session, session: Session) -> Iterator[str]:
-    """Create the publications of `target` that the database of `session` lacks, and yield warnings."""
+    """Create the publications of `target` that the database of `session` lacks, and yield each failure."""
     if target.execute(HAS_PUBLICATIONS).fetchone() != (True,):
         return
     toc = _dump_definitions(loader, target, {})
@@ -67,7 +67,7 @@ def keep_publications(loader: ArchiveLoader, target: Session, session: Session) 
         except psycopg.errors.DuplicateObject:
             continue  # The refresh SQL has created it.
         except (psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError) as error:
-            yield f'The publication "{name}" was not kept: {first_line(error)}. Fix that and run: {script}'
+            yield f'The publication "{name}" was not kept: {first_line(error)}. It was made by: {script}'
 
 
 def _dump_definitions(loader: ArchiveLoader, target: Session, settings: dict[str, str]) -> Toc:

@@ -67,6 +67,11 @@ def script_warnings(text: str) -> list[str]:
     return []
 
 
+def expects_own_name(text: str, target: str) -> bool:
+    """Return whether the SQL reads its database's name, and has the target's name as a string or pattern."""
+    return bool(script_warnings(text) and re.search(rf"'[%^]?{re.escape(target)}[%$]?'", text))
+
+
 def parse_script(text: str) -> list[Statement]:
     """Return the statements, or none for "". Raises `ScriptError` if some could not take effect."""
     if "\0" in text:

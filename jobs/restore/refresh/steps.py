@@ -14,11 +14,18 @@ from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import PreparedRestore
 from jobs.restore.refresh import derived, policies, publications, settings
 from jobs.restore.refresh.access import Notes, TargetAccess
-from jobs.restore.refresh.script import TARGET_SETTING, TEMPORARY_NAME_ADVICE, parse_script, script_warnings
+from jobs.restore.refresh.script import (
+    TARGET_SETTING,
+    TEMPORARY_NAME_ADVICE,
+    expects_own_name,
+    parse_script,
+    script_warnings,
+)
 from jobs.restore.refresh.triggers import TriggerGuard
 from jobs.restore.target_server.create import owner_of
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
+from jobs.risks.found import FoundRisk
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
@@ -124,7 +131,8 @@ class _Steps:
                 self.autovacuum.resume(session)
             with self._session(target) as old:
                 # A publication would have kept the SQL from updating tables without a key.
-                loader.warnings += publications.keep_publications(loader, old, session)
+                if lost := list(publications.keep_publications(loader, old, session)):
+                    loader.control.risks.add(FoundRisk("publication-lost", "\n".join(lost), count=len(lost)))
                 _note_moved_extensions(old, session, notes)
         for (title, advice), labels in notes.items():
             loader.warnings.append(f"{title}: {format_names(labels)}. {advice}")
@@ -166,7 +174,12 @@ def _exposure_warnings(session: Session) -> Iterator[str]:
 
 def run_script(loader: ArchiveLoader, name: str, script: Sequence[Statement], search_path: str) -> None:
     """Run the statements in the database `name` as psql would, and stop at the first error."""
-    loader.warnings += script_warnings("\n".join(item.text.decode() for item in script))
+    text = "\n".join(item.text.decode() for item in script)
+    if expects_own_name(text, loader.lock.name):
+        message = f'The refresh SQL seems to do its work only in a database named "{loader.lock.name}".'
+        loader.control.risks.add(FoundRisk("scrub-skipped", message, remedy=TEMPORARY_NAME_ADVICE))
+    else:
+        loader.warnings += script_warnings(text)
     with cancellable_session(loader.lock, name, loader.control) as session:
         session.execute(BEGIN_SCRIPT, [search_path])
         session.execute(SET_SETTING, [TARGET_SETTING, loader.lock.name])

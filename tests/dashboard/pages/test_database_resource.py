@@ -53,7 +53,7 @@ def test_database_settings_round_trip_and_an_identical_update_writes_nothing(ada
     }
     row = DATABASES.create(values, by=ada.user)
     first = DATABASES.read(row)
-    assert first.keys() == values.keys() == DATABASES.settings.model_fields.keys() - {"allow_unencrypted"}
+    assert first.keys() == values.keys() == DATABASES.settings.model_fields.keys() - {"accept"}
     assert (first["url"], first["discovery"]["include"]) == (URL, ["a*"])
     assert (row.max_duration, row.bandwidth_limit) == (100, 1_234_567)
     assert_writes_nothing(DATABASES, row, values, ada.user)

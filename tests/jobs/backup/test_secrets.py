@@ -193,6 +193,6 @@ def test_a_manual_backup_is_encrypted_like_the_others(restores, database, vault,
     job_id, _ = backup_at_once(database, by=user)
     assert backup_at_once(database, by=user) == (job_id, False)
     assert backups.artifact(backups.finish(job_id)).startswith(b"age-encryption")
-    arguments = ("shop", "--storage", folder.name, "--allow-unencrypted", "--json", "--user", user.username)
+    arguments = ("shop", "--storage", folder.name, "--accept=unencrypted", "--json", "--user", user.username)
     (job,) = call("enqueue_backup", *arguments).objects
     assert backups.artifact(backups.finish(job["id"])).startswith(b"PGDMP")

@@ -19,6 +19,7 @@ from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Notification, NotificationTarget, RestoreJob
 from jobs.notifications import outbox
 from jobs.queue import notify
+from jobs.requests.approval import check_order
 from jobs.restore import apply
 from jobs.risks.unfinished import UNFINISHED_ROWS, unfinished_sql
 from tests import servers
@@ -30,6 +31,10 @@ from tests.workers import database_url
 
 pytestmark = pytest.mark.slow
 LATE_ORDER = "INSERT INTO orders VALUES (51)"
+PARTITIONED = """
+CREATE SCHEMA archive; CREATE TABLE events (n int) PARTITION BY LIST (n);
+CREATE TABLE archive.events PARTITION OF events DEFAULT; INSERT INTO events VALUES (1)
+"""
 BADGE = '"badge-text">unfinished<'
 LEFT = "may lack changes to public.orders."
 
@@ -119,6 +124,20 @@ def test_a_migration_succeeds_if_writes_are_unknown_and_says_so(restores, source
     client.force_login(user)
     assert str(row.pk) not in client.get("/admin/jobs/migrationjob/?status__exact=unfinished").text
     assert str(row.pk) not in client.get("/admin/jobs/activityevent/?status=unfinished").text
+
+
+@pytest.mark.parametrize("accept", [[], ["rows-not-migrated"]])
+def test_partitions_that_the_dump_leaves_out_leave_it_unfinished(restores, source, order, user, accept):
+    with psycopg.connect(source.url) as session:
+        session.execute(PARTITIONED)
+    order = replace(order, dump_flags={"schemas": ["public"]}, accept=accept)
+    assert ("rows-not-migrated" in [risk.name for risk in check_order(order, by=user).risks]) != bool(accept)
+
+    row = completed(restores.migrate(order))
+
+    assert number(source.server, row.target_name, "SELECT count(*) FROM events") == 0
+    assert row.unfinished
+    assert row.needs_attention != bool(accept)
 
 
 def test_rows_querysets_and_sql_agree_on_what_is_unfinished(user):

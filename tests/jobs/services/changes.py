@@ -40,7 +40,7 @@ SCHEDULE = (
 STORAGE = f'[storages.spare]\ntype = "local"\ndirectory = "ROOT/spare"\n{ENCRYPTION}'
 CHANNEL = '[channels.ops]\ntype = "webhook"\naddress = { env = "HOOK" }\n'
 SERVER = (
-    '[pitr.shop]\nstorage = "first"\nsecond_storage = "second"\nkeep_days = 30\nallow_unencrypted = true\n'
+    '[pitr.shop]\nstorage = "first"\nsecond_storage = "second"\nkeep_days = 30\naccept = ["unencrypted"]\n'
 )
 BUCKET = (
     '[storages.locked]\nendpoint = "ENDPOINT"\nbucket = "locked"\naccess_key_id = "key"\n'

@@ -207,7 +207,9 @@ def test_the_target_keeps_its_publications_and_gets_none(site: Site) -> None:
     job = completed(site.refresh())
     assert site.sql(state) == before
     assert as_application(site, "SELECT has_database_privilege('staging', 'CREATE')") == [(False,)]
-    site.sql("CREATE TABLE gone ();" + warning(job, "was not kept").partition("run: ")[2])
+    (lost,) = job.found_risks
+    assert (lost.name, job.needs_attention) == ("publication-lost", True)
+    site.sql("CREATE TABLE gone ();" + lost.message.partition("made by: ")[2])
     assert site.sql("SELECT tablename FROM pg_publication_tables WHERE pubname = 'lost'") == [("gone",)]
 
 

@@ -37,10 +37,19 @@ def test_a_guard_can_read_the_targets_name(site: Site) -> None:
     assert_refresh_scrubs(site)
 
 
-def test_a_guard_that_skips_the_scrub_causes_warnings(site: Site) -> None:
+def test_a_guard_that_skips_the_scrub_stops_the_refresh(site: Site) -> None:
     site.edit(refresh_sql="DELETE FROM people WHERE CURRENT_CATALOG = 'staging'")
     assert SETTING in " ".join(rules.warnings(site.schedule))
-    assert SETTING in " ".join(completed(site.refresh()).warnings)
+    assert SETTING in str(site.refresh().error)
+    assert site.sql("SELECT email FROM people") == [("tester",)]
+    site.edit(accept=["scrub-skipped"])
+    completed(site.refresh())
+    assert ("secret1",) in site.sql("SELECT email FROM people")
+
+
+def test_a_guard_against_another_database_is_no_risk(site: Site) -> None:
+    site.edit(refresh_sql=f"DO $$ BEGIN ASSERT current_database() <> 'shop'; END $$; {UPDATE}")
+    assert_refresh_scrubs(site)
 
 
 def test_generated_statements_run_in_a_do_block(site: Site) -> None:
