@@ -325,6 +325,20 @@ def repair_cost(result: Result) -> list[str]:
     ]
 
 
+def risks(result: Result) -> list[str]:
+    facts = result["facts"]
+    rows = [
+        [row["step"], f"{row['seconds']:.2f} s", f"{row['ratio']:.1%}"]
+        for row in _rows(result, "Median times")
+    ]
+    return [
+        f"A backup replaced its {facts['megabytes']:,} MB database {facts['rounds']} times. The checks for "
+        "[risks](risks.md) were timed inside each of these jobs. After each, a second replace stopped before "
+        "its swap, and a third job accepted the risk. Times leave out the wait in the queue.",
+        markdown(["Step", "Time", "Share of the replace"], rows),
+    ]
+
+
 def idle(result: Result) -> list[str]:
     rows = [[row["what"].capitalize(), row["MB"], row["cpu"]] for row in _rows(result, "Idle")]
     rows.append(["Total", round(sum(row[1] for row in rows), 1), round(sum(row[2] for row in rows), 2)])
@@ -369,6 +383,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "sizes": ("The main jobs at 15 GB", sizes),
     "distance": ("A distant database", distance),
     "speed": ("Backups, restores and migrations", speed),
+    "risks": ("Stopping and accepting", risks),
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
     "pitr": ("Streaming WAL", pitr),

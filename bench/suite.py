@@ -80,6 +80,7 @@ SUITE = (
     ),
     Bench("storages", "bench.storages", "Azure and SFTP", full=(*NINE_ROUNDS, "--size", "1600")),
     Bench("access", "bench.access", "Access check"),
+    Bench("risks", "bench.risks", "Stopping and accepting"),
     Bench("startup", "bench.startup", "Command start-up"),
     Bench("idle", "bench.idle", "Idle", quick=("--seconds", "60"), full=("--seconds", "300")),
 )

@@ -36,12 +36,13 @@ class UndoOptions(RequestBody):
 
 
 class UndoRequest(Confirmation):
+    accept: Accept = []
     skip_conflicts: bool = Field(False, description="For a repair: change the rows without a conflict.")
     options: UndoOptions = Field(default_factory=UndoOptions)
 
 
 class DropConfirmation(RequestBody):
-    confirm: str | None = Field(None, description="The name of the previous database or of the saved rows.")
+    confirm: str | None = Field(None, description="The name of the database or the saved rows to drop.")
 
 
 class UndoableJob(Job):
@@ -99,7 +100,13 @@ def undo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     user = caller(request)
     row = _find_undoable(user, id)
     require_confirmation(body.confirm, row.target_name)
-    operations.undo(row, by=user, skip_conflicts=body.skip_conflicts, keep_columns=body.options.keep_columns)
+    operations.undo(
+        row,
+        by=user,
+        skip_conflicts=body.skip_conflicts,
+        keep_columns=body.options.keep_columns,
+        accept=body.accept,
+    )
     return _describe(user, row)
 
 
@@ -109,16 +116,22 @@ def redo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     user = caller(request)
     row = _find_undoable(user, id)
     require_confirmation(body.confirm, row.target_name)
-    operations.redo(row, by=user, skip_conflicts=body.skip_conflicts, keep_columns=body.options.keep_columns)
+    operations.redo(
+        row,
+        by=user,
+        skip_conflicts=body.skip_conflicts,
+        keep_columns=body.options.keep_columns,
+        accept=body.accept,
+    )
     return _describe(user, row)
 
 
 @router.post("/jobs/{id}/drop-previous", response=UndoableJob, url_name="drop-previous")
 def drop_previous(request: HttpRequest, id: UUID, body: DropConfirmation) -> JsonResponse:
-    """Permanently drop the database or rows that a job keeps for undo or redo."""
+    """Permanently drop the database or rows that a job keeps for undo or redo, or holds after a stop."""
     user = caller(request)
     row = _find_undoable(user, id)
-    require_confirmation(body.confirm, row.kept_name or "")
+    require_confirmation(body.confirm, row.droppable_name or "")
     operations.drop_previous(row, by=user)
     return _describe(user, row)
 
@@ -141,7 +154,7 @@ def switch_over(request: HttpRequest, id: UUID, body: SwitchOverRequest) -> Json
 
 def _find_undoable(user: User, job_id: UUID) -> TargetJob:
     row = operations.find_target_job(user, job_id)
-    if row.kept_name is None:
+    if row.droppable_name is None:
         raise Conflict(f"Job {job_id} keeps no previous database or rows.")
     return row
 

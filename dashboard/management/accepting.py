@@ -19,6 +19,12 @@ if TYPE_CHECKING:
     from jobs.requests.approval import Checked
 
 
+def add_accept_option(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--accept", action=CommaSeparated, default=[], metavar="RISK", help=f"{ACCEPT_HELP} Repeatable."
+    )
+
+
 class AcceptingCommand(JobCommand):
     """A command whose job can meet risks."""
 
@@ -29,9 +35,7 @@ class AcceptingCommand(JobCommand):
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument(
-            "--accept", action=CommaSeparated, default=[], metavar="RISK", help=f"{ACCEPT_HELP} Repeatable."
-        )
+        add_accept_option(parser)
         super().add_arguments(parser)
 
     def accepting_advice(self, checked: Checked[Any]) -> str:

@@ -23,6 +23,7 @@ from jobs.queue.job import Job
 from pgbr import __version__
 from pgbr.crypto import age
 from pgbr.postgres.dump.flags import DumpFlags
+from pgbr.postgres.dump.outside_objects import OUTSIDE_KEY
 from pgbr.postgres.dump.progress import LARGE_OBJECTS
 from pgbr.postgres.fingerprint import Fingerprint
 
@@ -83,12 +84,18 @@ def build_manifest(
         "started_at": started_at.isoformat(),
         "ended_at": ended_at.isoformat(),
     }
+    if outside := [list(one) for one in source.outside_objects]:  # A trigger's arguments may be secrets.
+        manifest[OUTSIDE_KEY] = _encrypt(outside, sealed) if sealed else outside
     settings = {key: manifest["database"][key] for key in SETTINGS}
     if sealed and flags.format == "plain" and any(settings.values()):
-        encrypted = base64.b64encode(age.encrypt_bytes(json.dumps(settings).encode(), sealed)).decode()
+        encrypted = _encrypt(settings, sealed)
         # Workers of 1.5.0 restore the settings from the job's row, so only `readable_part` removes them.
         return manifest | {"format_version": ENCRYPTED_SETTINGS_VERSION, SETTINGS_KEY: encrypted}
     return readable_part(manifest)
+
+
+def _encrypt(value: object, recipients: Sequence[str]) -> str:
+    return base64.b64encode(age.encrypt_bytes(json.dumps(value).encode(), recipients)).decode()
 
 
 def _database_section(source: SourceDatabase, flags: DumpFlags) -> dict[str, Any]:

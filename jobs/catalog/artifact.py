@@ -26,6 +26,7 @@ from pgbr.crypto.age import HeadDigest, NoMatchingKey, read_head
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.dump.outside_objects import OUTSIDE_KEY, OutsideObject, parse_outside_objects
 from pgbr.postgres.dumpfiles.archive import limits
 from pgbr.postgres.dumpfiles.archive.contents import Contents, inspect_dump
 from pgbr.postgres.dumpfiles.archive.inputs import close_chunks
@@ -202,12 +203,26 @@ class BackupFile:
         if SETTINGS_KEY not in self.manifest:
             return database
         try:
-            settings = json.loads(b"".join(self._decrypt([base64.b64decode(self.manifest[SETTINGS_KEY])])))
+            settings = self._decrypt_json(self.manifest[SETTINGS_KEY])
             return database | {name: settings[name] for name in SETTINGS}
         except (ValueError, TypeError, KeyError, RecursionError):
             raise BackupFileCorrupt(
                 f"{self.location}: the settings in its manifest are corrupt. Restore from another backup."
             ) from None
+
+    def outside_objects(self) -> list[OutsideObject]:
+        """Return what depends on the dumped schemas. This raises as `database` does."""
+        recorded = self.manifest.get(OUTSIDE_KEY)
+        if isinstance(recorded, str):
+            try:
+                recorded = self._decrypt_json(recorded)
+            except (ValueError, RecursionError):
+                message = f"{self.location}: its manifest is corrupt. Restore from another backup."
+                raise BackupFileCorrupt(message) from None
+        return parse_outside_objects(recorded)
+
+    def _decrypt_json(self, encoded: str) -> Any:
+        return json.loads(b"".join(self._decrypt([base64.b64decode(encoded)])))
 
 
 @dataclass

@@ -27,6 +27,7 @@ from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.children import find_children, report_children
 from pgbr.postgres.dump.flags import Children, DumpFlags
 from pgbr.postgres.dump.missing_rows import MissingRows, find_missing_rows
+from pgbr.postgres.dump.outside_objects import OutsideObject, find_outside_objects
 from pgbr.postgres.dump.selected_objects import require_matches, table_sizes
 from pgbr.postgres.dump.standby import Standby, inspect_standby
 from pgbr.postgres.dump.table_files import TableFiles, read_table_files
@@ -60,6 +61,7 @@ class SourceDatabase:
     children: Children = field(default_factory=Children)
     standby: Standby | None = None
     cautions: list[str] = field(default_factory=list)
+    outside_objects: list[OutsideObject] = field(default_factory=list)
 
     @property
     def bytes(self) -> int:
@@ -285,6 +287,12 @@ def _describe(connection: Session, conninfo: Conninfo, flags: DumpFlags, read: Q
     except QueryFailed as error:
         warnings.append(f"A table that was truncated just as the dump started may be empty in it. {error}")
         files = {}
-    return SourceDatabase(
+    try:
+        outside = find_outside_objects(connection, flags)
+    except QueryFailed as error:
+        warnings.append(f"The objects that depend on the dumped schemas were not recorded. {error}")
+        outside = []
+    source = SourceDatabase(
         conninfo, facts, toolset, sizes, warnings, counted, missing, files, flags.children, standby, cautions
     )
+    return replace(source, outside_objects=outside)

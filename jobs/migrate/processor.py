@@ -178,7 +178,8 @@ def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAcc
         loader.mode, loader.plan.via_swap, flags.keep_days, properties, owner, transfer.preflight.settings
     )
     if loader.mode == "replace":
-        spec = replace(spec, sequences=SequenceHandover(loader.lock, advances=bool(flags.advance_sequences)))
+        sequences = SequenceHandover(loader.lock, advances=bool(flags.advance_sequences))
+        spec = replace(spec, sequences=sequences, incomplete_tables=transfer.preflight.incomplete_tables)
     with report_progress(job, loader.control, transfer), ExitStack() as stack:
         with note_target_unchanged(row, loader.control):
             pipe.stage()
@@ -223,6 +224,8 @@ def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode
         omits_privileges=pipe.flags.no_privileges,
         may_dump_as_c=pipe.money_as_c,
         source_findings=_missing_row_findings(pipe.source.missing_rows),
+        missing_rows=pipe.source.missing_rows,
+        outside_objects=pipe.source.outside_objects,
     )
 
 

@@ -6,6 +6,7 @@ own copy of names and flags, so they outlive the database they refer to (the for
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any, ClassVar
 
 from django.contrib.postgres.fields import ArrayField
@@ -31,6 +32,7 @@ class Status(models.TextChoices):
 
 DRILL = "drill"  # the mode of a restore that only tests a backup
 REPAIR, PREVIEW = "repair", "preview"  # the modes of a repair of rows, and of its preview
+HOLD_HOURS = 24  # how long a stopped job holds its loaded database
 BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
 UNEXPIRED = Q(expired_at=None)
 
@@ -170,6 +172,19 @@ class WritingRow(HistoryRow):
     @property
     def is_stopped_by_risk(self) -> bool:
         return self.status == Status.FAILED and any(risk.stops for risk in self.found_risks)
+
+    @property
+    def held_name(self) -> str | None:
+        """The name of the loaded database that a stopped job still holds (see `jobs.restore.held`)."""
+        if not getattr(self, "held", None) or self.completed_at is None:
+            return None
+        is_expired = timezone.now() > self.completed_at + timedelta(hours=HOLD_HOURS)
+        return None if is_expired else self.temporary_name
+
+    @property
+    def droppable_name(self) -> str | None:
+        """The name of the data that the job keeps for Undo, or of the database that it holds."""
+        return self.kept_name or self.held_name
 
     @property
     def uses_undo_tables(self) -> bool:
@@ -345,6 +360,9 @@ class RestoreJob(WritingRow):
         null=True, help_text="For a point-in-time recovery, what was requested and what was recovered."
     )
     repair = models.JSONField(null=True, help_text="For a repair or its preview, the request and the counts.")
+    held = models.JSONField(
+        null=True, help_text="Set if a risk stopped the job, and its loaded database is held."
+    )
     base_safety = models.CharField(max_length=20, choices=BaseSafety.choices, null=True)
     proof = models.CharField(
         "drill result",

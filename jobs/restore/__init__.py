@@ -15,7 +15,8 @@ performs these steps:
    It also sends the SQL itself where TimescaleDB or pg_cron needs statements in between
    (`jobs.restore.extensions`), and where the target refuses the column option `pg_attver` of newer minor
    releases (`pgbr.postgres.dumpfiles.column_versions`).
-5. It gives a temporary database the target's name in one transaction. The OIDs are saved first, so that
+5. It decides the job's risks again. If one stops it, the loaded database is held (`jobs.restore.held`).
+6. It gives a temporary database the target's name in one transaction. The OIDs are saved first, so that
    another worker can tell whether the swap happened.
 
 An in-place table restore instead switches the rows in one transaction, and records that in the target. A

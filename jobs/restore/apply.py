@@ -10,14 +10,18 @@ from typing import Any
 
 import psycopg
 
+from jobs.models import RestoreJob
 from jobs.models.history import WritingRow
 from jobs.queue.job import Job
 from jobs.restore.access_check.check import AccessCheck, SourceAccess
 from jobs.restore.analyze import analyze_database
 from jobs.restore.extensions.timescaledb import start_workers
+from jobs.restore.held import hold_database
+from jobs.restore.last_check import decide_swap
 from jobs.restore.loader import ArchiveLoader, LoadFailed
 from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
+from jobs.restore.steps_left import record_steps_left
 from jobs.restore.target_server import session_defaults, settings
 from jobs.restore.target_server.destination import (
     Destination,
@@ -38,6 +42,7 @@ from jobs.restore.target_server.verification import missing_relations
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import as_job_failure, first_line
 from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
+from jobs.runtime.risk_log import RiskStop
 from jobs.runtime.summaries import warnings_of
 from pgbr.postgres.client.server_errors import ErrorFacts, exception_chain, facts_of
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
@@ -85,7 +90,13 @@ def apply_restore(
             loader.plan.extensions.keep_workers_running(lock, loader.warnings),
             open_destination(lock, job, spec, control, defaults) as destination,
         ):
-            columns = _load_and_promote(job, destination, spec, loader, load_into, access)
+            try:
+                columns = _load_and_promote(job, destination, spec, loader, load_into, access)
+            except RiskStop as stop:
+                if isinstance(row, RestoreJob) and row.mode == "replace":
+                    stop.values["held"] = hold_database(lock, row, spec, destination.conninfo.dbname)
+                    destination.is_held = True
+                raise
     except SwapOutcomeUnknown as failure:
         if spec.sequences:
             loader.warnings += spec.sequences.warnings
@@ -105,11 +116,14 @@ def apply_restore(
             raise JobFailed(message, **values) from failure
         else:
             message = f"{message} {_describe_target_state(spec, loader)}".rstrip()
+        if held := values.get("held"):
+            message += f" {held['note']}"
         raise FailedAtTarget(message, **values) from failure
     except Stopped as stopped:
         if stopped.why is not Stop.LOST and not was_target_touched(row) and _is_untouched(spec, loader):
             save_history(job, control, touched_at=None)
         raise
+    record_steps_left(loader.warnings, control.risks)  # The swap can add some.
     yield losses.add_warnings(Outcome(columns | _result_columns(loader)))
 
 
@@ -188,11 +202,11 @@ def _load_and_promote(
     access: AccessCheck,
 ) -> dict[str, Any]:
     """Load, verify and analyze the destination, then make it the target. Return history columns."""
-    lock, control = loader.lock, loader.control
-    before = settings.state_before_script(lock, spec.settings, destination.conninfo.dbname)
-    loader.plan.extensions.before_load(lock, destination.conninfo.dbname, loader.flags)
+    lock, control, name = loader.lock, loader.control, destination.conninfo.dbname
+    before = settings.state_before_script(lock, spec.settings, name)
+    loader.plan.extensions.before_load(lock, name, loader.flags)
     if destination.via_swap:
-        create_schemas(lock, destination.conninfo.dbname, loader.contents.toc, loader.flags, spec.mode)
+        create_schemas(lock, name, loader.contents.toc, loader.flags, spec.mode)
     _ensure_formats(destination, loader)
     access.before_load()
     load_into(destination)
@@ -203,17 +217,15 @@ def _load_and_promote(
     loader.finish_privileges(destination.conninfo)
     _require_complete(lock, destination, loader)
     if spec.scrub is not None:
-        spec.scrub(destination.conninfo.dbname)
+        spec.scrub(name)
     if loader.flags.analyze:
         _analyze(lock, destination, loader, control)
-    access.after_load(destination.conninfo.dbname)
+    access.after_load(name)
     if destination.tuned:
-        session_defaults.reset_defaults(
-            lock.maintenance_session, destination.conninfo.dbname, destination.tuned
-        )
+        session_defaults.reset_defaults(lock.maintenance_session, name, destination.tuned)
     # Apply these last: the source's connection limit, for example, could lock this job out.
     differences = settings.apply_settings(
-        lock, spec.settings, spec.mode, destination.conninfo.dbname, before, private=spec.scrub is not None
+        lock, spec.settings, spec.mode, name, before, private=spec.scrub is not None
     )
     if spec.inspect is None:  # They concern only a database that stays.
         loader.warnings += differences
@@ -222,13 +234,13 @@ def _load_and_promote(
             loader.phase = "comparing"
             spec.inspect(destination)
             return {}
-        loader.warnings += loader.plan.extensions.before_promotion(lock, destination.conninfo.dbname)
-        loader.warnings[:0] = access.warnings(destination.conninfo.dbname)
-        if destination.via_swap:  # Otherwise the load is committed, and it is too late to stop.
-            reissued = spec.sequences.compare(destination.conninfo.dbname) if spec.sequences else []
-            control.check()
-            control.risks.decide()
-            # `resume_after_swap` needs these.
+        loader.warnings += loader.plan.extensions.before_promotion(lock, name)
+        record_steps_left(loader.warnings, control.risks)
+        about_access = access.compare(name)
+        # Without a swap the load is committed, and it is too late to stop.
+        reissued = decide_swap(lock, spec, name, control) if destination.via_swap else []
+        loader.warnings[:0] = about_access
+        if destination.via_swap:  # `resume_after_swap` needs these.
             save_history(job, control, warnings=[*loader.warnings, *reissued], **control.risks.columns())
         loader.phase = "changing names" if destination.via_swap else "done"
         columns = destination.promote()

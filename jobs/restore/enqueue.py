@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from uuid import UUID
 
@@ -26,6 +26,7 @@ from jobs.models.storage import CopyState
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.acceptance import require_checks
+from jobs.restore.held import find_holder
 from jobs.restore.target_server import names
 from jobs.restore.target_server.protection import protected_by_address
 from jobs.restore.token_limits import require_allowed_target
@@ -54,6 +55,7 @@ class RestoreOrder:
     upload: Upload | None = None
     keys: Sequence[str] = field(default=(), repr=False)
     accept: Sequence[str] = ()
+    is_loaded: bool = False  # A stopped job holds the loaded database, so no key is needed.
 
 
 @transaction.atomic
@@ -98,7 +100,7 @@ def rerun_restore(row: RestoreJob, *, by: User) -> UUID:
     if row.stored_backup is None and row.upload is None:
         raise ServiceError(f"The source of job {row.id}, {row.source_name!r}, no longer exists.")
     order = RestoreOrder(row.database, row.mode, row.target_name, row.flags, row.backup, row.upload)
-    return enqueue_restore(order, by=by)
+    return enqueue_restore(replace(order, is_loaded=find_holder(row) is not None), by=by)
 
 
 def require_visible(row: models.Model, by: User) -> None:
@@ -131,7 +133,8 @@ def _source_payload(order: RestoreOrder, by: User) -> dict[str, Any]:
         require_same_owner(source, order.database)
     else:
         found = _upload_payload(source, order.database, by)
-    require_key(source, order.keys)
+    if not order.is_loaded:
+        require_key(source, order.keys)
     return found
 
 

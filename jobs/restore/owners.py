@@ -8,6 +8,7 @@ from collections.abc import Callable, Set
 
 import psycopg
 
+from jobs.restore.steps_left import StepLeft
 from jobs.runtime.errors import first_line
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import PYTHON_CODECS, Entry
@@ -89,7 +90,7 @@ class Owners:
                 f"The owner of {pluralize(len(refused), 'object')} could not be restored: {reason}. Fix the "
                 f"cause, and run for each a statement such as: {' '.join(refused[-MAX_SHOWN:])}"
             )
-        return warnings
+        return list(map(StepLeft, warnings))
 
     def _add_entry(self, entry: Entry) -> None:
         if entry.kind == "ACL":

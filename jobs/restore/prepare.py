@@ -12,16 +12,19 @@ from typing import Any
 
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.models import BackupJob
+from jobs.restore.access_check.forecast import forecast_access
 from jobs.restore.extensions.usage import Source
 from jobs.restore.plan import RestorePlan, plan_restore
 from jobs.restore.preflight.children import check_children
 from jobs.restore.preflight.column_versions import plan_column_versions
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.extensions import plan_extensions
-from jobs.restore.preflight.finding import Finding, Forecast, record_risks
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, record_risks
+from jobs.restore.preflight.live_state import missing_rows_risks, replication_risks
 from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
 from jobs.restore.preflight.money import FormatCheck
+from jobs.restore.preflight.outside_objects import outside_risks
 from jobs.restore.preflight.privileges import plan_privileges
 from jobs.restore.preflight.run import (
     blocking_findings,
@@ -33,16 +36,18 @@ from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
+from jobs.restore.steps_left import StepLeft
 from jobs.restore.suspect_backup import check_suspect_backup
 from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.tables.triggers import check_repack
 from jobs.restore.target_server.create import DatabaseProperties
-from jobs.restore.target_server.lock import TargetLock
+from jobs.restore.target_server.lock import TargetLock, find_database_oid
 from jobs.restore.target_server.properties import source_properties
 from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.role_creation import create_roles
 from jobs.restore.target_server.settings_plan import SettingsPlan, plan_settings
+from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets, toolsets_for
@@ -50,14 +55,17 @@ from jobs.runtime.risk_log import RiskLog
 from jobs.runtime.scratch import RESERVE_BYTES, free_bytes
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.client.errors import NoClientTools
+from pgbr.postgres.client.errors import InvalidFlags, NoClientTools
 from pgbr.postgres.client.programs.toolset import Toolset
+from pgbr.postgres.dump.missing_rows import MissingRows
+from pgbr.postgres.dump.outside_objects import OutsideObject
 from pgbr.postgres.dump.scope import FULL
 from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.partition_order import partitions_first
 from pgbr.postgres.dumpfiles.archive.select import format_use_list
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.inventory import archive_inventory, qualified_name
 from pgbr.postgres.dumpfiles.patterns import UPPERCASE_ADVICE
 from pgbr.postgres.introspect.server_roles import inspect_roles
 from pgbr.postgres.introspect.target import TargetFacts, inspect_target
@@ -106,11 +114,14 @@ class RestoreSpec:
     script: ScriptReader | None = None
     may_dump_as_c: bool = False
     backup: BackupJob | None = None
+    missing_rows: MissingRows = field(default_factory=MissingRows)
+    outside_objects: Sequence[OutsideObject] = ()
 
     @property
     def source(self) -> DataSource:
         identifier, name = self.database.get("system_identifier"), self.database.get("dbname")
-        return DataSource(str(identifier or ""), str(name or ""), self.backup and self.backup.database_id)
+        database_id = self.backup.database_id if self.backup else None
+        return DataSource(str(identifier or ""), str(name or ""), database_id)
 
     @property
     def is_uploaded_script(self) -> bool:
@@ -134,6 +145,7 @@ class PreflightResult:
     tables: TablePlan | None = None
     roles: RolePlan | None = None
     settings: SettingsPlan = field(default_factory=SettingsPlan)
+    incomplete_tables: list[str] = field(default_factory=list)  # See `missing_rows_risks`.
 
 
 def run_preflight(
@@ -193,6 +205,7 @@ def run_preflight(
         result.flags = flags.for_mode("empty")
     access = _review_load(result, spec, session, inside)
     found = list(result.findings)
+    found += map(Finding.of_risk, _find_risks(result, spec, inside))
     if flags.disable_triggers and inside is not None and tables is None:
         found += check_repack(inside)
     if streamed:
@@ -271,6 +284,38 @@ def _review_load(
     return access
 
 
+def _find_risks(result: PreflightResult, spec: RestoreSpec, inside: Session | None) -> list[FoundRisk]:
+    """Return the risks for the target's rows, replication and privileges, and for missing objects."""
+    facts, flags, toc, tables = result.facts, result.flags, spec.contents.toc, result.tables
+    if spec.mode not in MODES:
+        return []
+    try:
+        created = tables.recreated if tables else toc and restore_scope(toc, flags, spec.mode).toc
+    except InvalidFlags:  # The other checks report an unusable pattern.
+        return []
+    risks: list[FoundRisk] = []
+    if flags.restores_definitions and (spec.outside_objects or flags.schemas or flags.exclude_schemas):
+        risks += outside_risks(spec.outside_objects, toc, created, None if result.plan.via_swap else inside)
+    is_refresh = flags.may_enter_scrubbed_target  # It gives the loaded database its target's access later.
+    if inside is None or not facts.tables or is_refresh:
+        return risks
+    incomplete = {*spec.missing_rows.unlogged, *spec.missing_rows.row_security}
+    cleans = spec.mode == "existing" and flags.clean and flags.restores_definitions and not tables
+    if tables:
+        incomplete &= set(map(qualified_name, tables.replaced))
+    elif cleans and created:
+        incomplete &= set(map(qualified_name, archive_inventory(created).tables))
+    elif spec.mode != "replace":
+        return risks
+    result.incomplete_tables = sorted(incomplete)
+    risks += missing_rows_risks(inside, facts.name, incomplete)
+    if cleans:
+        risks += replication_risks(facts, via_swap=False)
+    if created and not tables:
+        risks += forecast_access(inside, created, facts, flags, result.plan, result.roles)
+    return risks
+
+
 def _review_roles(
     session: Session,
     spec: RestoreSpec,
@@ -282,7 +327,18 @@ def _review_roles(
     toc, flags = (tables.recreated, flags.without_selection) if tables else (spec.contents.toc, flags)
     inspect = partial(inspect_roles, session, creating=flags.missing_roles == "create")
     in_place, outline = tables is not None, not spec.stored and spec.scope == FULL
-    return RoleCheck(toc, in_place, flags, spec.mode, spec.database, source, facts, inspect, outline).run()
+    check = RoleCheck(toc, in_place, flags, spec.mode, spec.database, source, facts, inspect, outline)
+    return replace(check, is_source_server=is_source_server(session, spec, facts)).run()
+
+
+def is_source_server(session: Session, spec: RestoreSpec, facts: TargetFacts) -> bool:
+    """Return whether the target's server has the source database, and so had all of the source's roles.
+
+    The identifier is not enough, because servers that start from one image share it.
+    """
+    if not facts.system_identifier or facts.system_identifier != spec.source.system_identifier:
+        return False
+    return find_database_oid(session, spec.source.name) is not None
 
 
 def _plan_in_place(
@@ -323,7 +379,9 @@ def prepare_target(
         raise JobFailed(" ".join(_format_finding(finding) for finding in blockers))
     risks.decide()
     lasting = (one for one in preflight.findings if one.level == "warn" and not isinstance(one, Forecast))
-    preflight.warnings += map(_format_finding, lasting)
+    for finding in lasting:
+        text = _format_finding(finding)
+        preflight.warnings.append(StepLeft(text) if isinstance(finding, Shortfall) else text)
     if preflight.roles is not None:
         preflight.warnings += create_roles(lock.any_session, preflight.roles)
     if not spec.streamed and preflight.tables is None:

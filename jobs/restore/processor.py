@@ -13,18 +13,24 @@ from uuid import UUID
 from jobs.catalog import artifact, copies
 from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader
 from jobs.catalog.storages import require_reachable
+from jobs.kinds import REFRESH
 from jobs.models import RestoreJob, Storage
+from jobs.models.history import Status
 from jobs.queue.job import Job
 from jobs.restore.access_check.check import AccessCheck, SourceAccess
+from jobs.restore.access_check.risks import GAINED, LOST
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
+from jobs.restore.held_swap import swap_held
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.live_state import REPLICATION_STOPS, ROWS_MISSING
 from jobs.restore.preflight.run import check_backup
-from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
+from jobs.restore.prepare import RestoreSpec, is_source_server, prepare_target, run_locked_preflight
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.role_sources import globals_reader, script_reader
 from jobs.restore.staging import is_out_of_space, link_backup_file, stage_backup_file, verify_during
+from jobs.restore.steps_left import record_steps_left
 from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.target_server import properties
@@ -38,7 +44,9 @@ from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import watch_locks
 from jobs.runtime.progress_writer import report_progress
+from jobs.runtime.summaries import warnings_of
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dump.scope import scope_of
 from pgbr.postgres.dumpfiles.archive import limits
 from pgbr.postgres.dumpfiles.archive.contents import Contents
@@ -81,7 +89,9 @@ def restore_job(
         lock_target(request.conninfo, request.target_name, folder, job.id, job.created_at, control) as lock,
         watch_locks(job, control, lock.application_name, lock.watched_server),
     ):
-        if outcome := resume_after_swap(lock, request.row, request.mode):
+        if outcome := (
+            resume_after_swap(lock, request.row, request.mode) or swap_held(job, request, lock, control)
+        ):
             yield outcome
             return
         if columns := committed_columns(lock, request.row):
@@ -152,6 +162,9 @@ def prepare_restore(
     if earlier := recover_committed(lock, request.row, contents, preflight):
         return earlier
     require_repeatable(request.row, contents, preflight)
+    if stored.recovered and request.mode == "replace":
+        # A stop now would waste the replay. These are decided again once there is a database to hold.
+        control.risks.discard(GAINED, LOST, ROWS_MISSING, REPLICATION_STOPS)
     prepare_target(lock, preflight, spec, folder, control.risks)
     # An in-place table restore drops nothing, even with --clean.
     flags = replace(preflight.flags, clean=False, if_exists=False) if preflight.tables else preflight.flags
@@ -169,9 +182,22 @@ def prepare_restore(
         properties.source_owner(stored.database, contents, preflight.flags),
         preflight.settings,
         sequences=sequences,
+        incomplete_tables=preflight.incomplete_tables,
+        source=(spec.source.system_identifier, spec.source.name),
     )
-    access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)
+    usual = control.retry_on_outage(partial(_previous_refresh_warnings, request.row))
+    # On the source's own server, the roles and memberships are newer than those that were saved.
+    globals_sql = None if is_source_server(lock.any_session, spec, preflight.facts) else spec.globals_sql
+    access = SourceAccess(globals_sql, spec.omits_privileges, preflight.settings, usual)
     return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables, access)
+
+
+def _previous_refresh_warnings(row: RestoreJob) -> list[str]:
+    if row.mode != REFRESH:
+        return []
+    refreshes = RestoreJob.objects.filter(mode=REFRESH, database=row.database_id, target_name=row.target_name)
+    previous = refreshes.filter(status=Status.COMPLETED).order_by("created_at").last()
+    return warnings_of(previous) if previous else []
 
 
 def _database_properties(spec: RestoreSpec, lock: TargetLock, control: JobControl) -> DatabaseProperties:
@@ -190,7 +216,9 @@ def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[O
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
                 archive = stage_intact_copy(list(prepared.found), loader, folder, control)
-            yield _restore_in_place(job, prepared, prepared.tables, archive)
+            outcome = _restore_in_place(job, prepared, prepared.tables, archive)
+            record_steps_left(loader.warnings, control.risks)
+            yield outcome
             return
         with note_target_unchanged(prepared.row, control):
             load_into = _make_load_function(prepared.found, loader, folder, control)
@@ -207,7 +235,7 @@ def _restore_in_place(job: Job, prepared: PreparedRestore, tables: TablePlan, ar
     access.before_load()
     columns = dict(restore_tables(job, tables, archive, loader).columns)
     access.after_load(loader.lock.name)
-    columns["warnings"] = [*access.warnings(loader.lock.name), *columns["warnings"]]
+    columns["warnings"] = [*access.compare(loader.lock.name), *columns["warnings"]]
     return Outcome(columns)
 
 
@@ -228,6 +256,8 @@ def restore_spec(stored: BackupFile, contents: Contents, flags: RestoreFlags, mo
         database=stored.database,
         table_dump=stored.copy is not None and bool(stored.copy.backup.flags.get("tables")),
         omits_privileges=stored.copy is not None and bool(stored.copy.backup.flags.get("no_privileges")),
+        missing_rows=MissingRows.from_manifest(stored.manifest),
+        outside_objects=stored.outside_objects(),
     )
 
 

@@ -26,6 +26,11 @@ class RiskLog:
         for risk in risks:
             self.found[risk.name] = replace(risk, accepted=risk.accepted or risk.name in self.accepted)
 
+    def discard(self, *names: str) -> None:
+        """Forget these risks, before they are looked for again."""
+        for name in names:
+            self.found.pop(name, None)
+
     def decide(self) -> None:
         """Raise `RiskStop` if a recorded risk stops the job. Call this before a swap or a commit."""
         if stopping := [risk.text for risk in self.found.values() if risk.stops]:

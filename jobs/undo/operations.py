@@ -32,6 +32,7 @@ from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.policy import Policy
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.extensions import pg_cron, timescaledb
+from jobs.restore.held import drop_held
 from jobs.restore.target_server import create, names, private
 from jobs.restore.target_server.lock import TargetLock, find_database_oid, lock_target
 from jobs.restore.target_server.protection import protection_reason
@@ -50,10 +51,12 @@ from jobs.restore.undo_state import (
     restore_options,
     set_swap_flag,
 )
+from jobs.risks.table import accepted_risks, read_accepted
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import HandBack, JobFailed
 from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
 from jobs.undo.kept_rows import drop_rows, switch_rows
+from jobs.undo.swap_risks import require_accepted
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -101,6 +104,7 @@ def undo(
     unlimited: bool = False,
     skip_conflicts: bool = False,
     keep_columns: Sequence[str] = (),
+    accept: Sequence[str] = (),
 ) -> None:
     """Bring back the database or the rows that the job replaced, and keep what was restored.
 
@@ -109,14 +113,15 @@ def undo(
     error, either nothing has changed or the next attempt detects the change.
 
     A repair is reversed only in the rows that it changed. If later writes conflict with that, this raises
-    `Conflict`, unless `skip_conflicts` or `keep_columns` leave them alone (see `Policy`).
+    `Conflict`, unless `skip_conflicts` or `keep_columns` leave them alone (see `Policy`). A swap raises it
+    for risks that are not in `accept`.
     """
     if row.kept_name is not None and row.undone_at is not None:
         raise Conflict(
             f"Job {row.pk} has already been undone. The restored data is kept, so you can redo it."
         )
     policy = Policy(skip_conflicts, keep_columns=tuple(keep_columns))
-    _undo_or_redo(row, by, "undo", policy, unlimited=unlimited)
+    _undo_or_redo(row, by, "undo", policy, read_accepted(accept), unlimited=unlimited)
 
 
 def redo(
@@ -126,6 +131,7 @@ def redo(
     unlimited: bool = False,
     skip_conflicts: bool = False,
     keep_columns: Sequence[str] = (),
+    accept: Sequence[str] = (),
 ) -> None:
     """Reverse an undo: bring back what was restored, and keep what it replaces.
 
@@ -134,10 +140,12 @@ def redo(
     if row.kept_name is not None and row.undone_at is None:
         raise Conflict(f"Job {row.pk} was not undone, so there is nothing to redo.")
     policy = Policy(skip_conflicts, keep_columns=tuple(keep_columns))
-    _undo_or_redo(row, by, "redo", policy, unlimited=unlimited)
+    _undo_or_redo(row, by, "redo", policy, read_accepted(accept), unlimited=unlimited)
 
 
-def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, *, unlimited: bool) -> None:
+def _undo_or_redo(
+    row: TargetJob, by: User, action: UndoAction, policy: Policy, accepted: list[str], *, unlimited: bool
+) -> None:
     require_role(by, Role.OPERATOR)
     require_visible(row, by)
     if row.kept_name is None:
@@ -156,7 +164,7 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, 
                 switch_rows(lock, row, action, control, policy)
             else:
                 try:
-                    _swap_names(lock, row, action)
+                    _swap_names(lock, row, action, accepted)
                 finally:
                     _add_warnings(row, timescaledb.start_workers(lock))
     except TimeLimitExceeded as error:
@@ -164,7 +172,7 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, 
             raise
         alternative = command(f"undo {row.pk}{' --redo' if action == 'redo' else ''}")
         raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{alternative}`.") from error
-    record_action(by, action, row, target=row.target_name)
+    record_action(by, action, row, target=row.target_name, **accepted_risks(accepted))
 
 
 def _require_within_token_limit(row: TargetJob, by: User) -> None:
@@ -225,7 +233,7 @@ def _add_warnings(row: TargetJob, found: Sequence[str]) -> None:
 
 
 def drop_previous(row: TargetJob, *, by: User) -> str:
-    """Permanently drop the previous database or rows that a job keeps, and return a message with the result.
+    """Permanently drop the data that a job keeps for Undo or the database that it holds. Return a message.
 
     Raises `NotFound`, `ServiceError` or `PgToolsError`.
     """
@@ -234,9 +242,13 @@ def drop_previous(row: TargetJob, *, by: User) -> str:
     _require_within_token_limit(row, by)
     _refuse_unfinished(row)
     with interactive_call(by, "Dropping the previous data") as control:
-        _require_previous_name(row)
-        with lock_job_target(row, control) as lock:
-            message = _drop_previous(lock, row, control)
+        if isinstance(row, RestoreJob) and row.held_name:
+            with lock_job_target(row, control) as lock:
+                message = drop_held(lock, row)
+        else:
+            _require_previous_name(row)
+            with lock_job_target(row, control) as lock:
+                message = _drop_previous(lock, row, control)
     record_action(by, "drop kept", row, target=row.target_name)
     return message
 
@@ -253,6 +265,8 @@ def delete_job(row: TargetJob, *, by: User) -> None:
     _refuse_unfinished(row)
     if row.kept_name is not None:
         raise ServiceError(f'Job {row.pk} still keeps "{row.kept_name}" for Undo. Drop that first.')
+    if row.held_name:
+        raise ServiceError(f'Job {row.pk} still holds "{row.held_name}". Drop that first.')
     if row.temporary_name is not None:
         raise ServiceError(
             f'Job {row.pk} may have left "{row.temporary_name}" on the server. pgbr drops it as soon as the '
@@ -306,7 +320,7 @@ def iterate_fairly(**filters: object) -> Iterator[TargetJob]:
             spent[row.user_id] += round(time.monotonic() - started)
 
 
-def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
+def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction, accepted: list[str]) -> None:
     if detect_completed_swap(lock, row, action):
         return
     target_oid, kept_oid = lock.database_oid(row.target_name), lock.database_oid(row.kept_name or "")
@@ -316,6 +330,7 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
             "longer the ones that this job swapped. One of them was renamed, dropped or replaced. Nothing "
             "was changed."
         )
+    require_accepted(lock, row, action, accepted)
     lock.reserve_for_swap()
     new_kept_name = names.replaced_name(
         row.target_name, REPLACED_LABELS[action], datetime.now(UTC), lock.has_database

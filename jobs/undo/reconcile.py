@@ -14,6 +14,7 @@ from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import DRILL, REPAIR, Status
 from jobs.repair.engine.running import committed_repair
 from jobs.restore.extensions.timescaledb import start_workers
+from jobs.restore.held import release
 from jobs.restore.tables.in_place_restore import committed_columns
 from jobs.restore.target_server import destination
 from jobs.restore.target_server.lock import TargetLock
@@ -34,14 +35,16 @@ log = logging.getLogger(__name__)
 def reconcile_finished_jobs() -> int:
     """Drop the temporary databases of finished jobs, and record whether their swap took place.
 
-    Return the number of jobs handled. This is an upkeep task: unreachable servers are retried on its next
-    run.
+    Return the number of jobs handled. A held database stays until it expires. This is an upkeep task:
+    unreachable servers are retried on its next run.
     """
     count = 0
     # A drill's temporary database was removed together with its temporary server.
     drills = RestoreJob.objects.filter(mode=DRILL, target_name="", completed_at__isnull=False)
     drills.exclude(temporary_name=None).update(temporary_name=None)
     for row in iterate_fairly(completed_at__gt=Now() - RETRY_PERIOD, temporary_name__isnull=False):
+        if row.held_name:
+            continue
         try:
             _reconcile_job(row)
             count += 1
@@ -85,6 +88,8 @@ def _reconcile_job(row: TargetJob) -> None:
         lock_job_target(row, control) as lock,
     ):
         swapped = destination.was_swapped(lock, row)
+        if isinstance(row, RestoreJob):
+            release(row)
         destination.drop_leftovers(lock, row.pk)
         start_workers(lock)
         columns: dict[str, Any] = {"temporary_name": None}

@@ -8,6 +8,7 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.management import text
+from dashboard.management.accepting import add_accept_option
 from dashboard.management.base import UserCommand, add_yes_option
 from dashboard.management.ids import JOB_ID_HELP, resolve_id
 from jobs import services
@@ -31,7 +32,7 @@ class Command(UserCommand):
         other = parser.add_mutually_exclusive_group()
         other.add_argument("--redo", action="store_true", help="reverse an undo")
         other.add_argument(
-            "--drop", action="store_true", help="permanently drop the previous database or rows"
+            "--drop", action="store_true", help="permanently drop the previous data, or a held database"
         )
         parser.add_argument(
             "--skip-conflicts",
@@ -45,6 +46,7 @@ class Command(UserCommand):
             metavar="[TABLE.]COLUMN",
             help="for a repair: keep later writes to this column instead of reporting conflicts (repeatable)",
         )
+        add_accept_option(parser)
         add_yes_option(parser)
         super().add_arguments(parser)
 
@@ -57,16 +59,18 @@ class Command(UserCommand):
         row = operations.find_target_job(
             user, resolve_id(user, options["id"], queues=queues, noun="restore or migration")
         )
-        if row.kept_name is None:
+        name = row.droppable_name if options["drop"] else row.kept_name
+        if name is None:
             raise services.ServiceError(f"Job {row.id} has no previous database.")
-        kept = text.printable(row.kept_name)
+        kept = text.printable(name)
         subject = f"The selected tables in {row.target_name}" if row.uses_undo_tables else row.target_name
         if row.mode == REPAIR:
             subject = f"The repaired rows in {row.target_name}"
         choices = {"skip_conflicts": options["skip_conflicts"], "keep_columns": options["keep_column"]}
+        choices["accept"] = options["accept"]
         known_warnings = list(row.warnings)
         if options["drop"]:
-            self.confirm(options, f"{kept} will be dropped permanently", row.kept_name)
+            self.confirm(options, f"{kept} will be dropped permanently", name)
             message = text.printable(operations.drop_previous(row, by=user))
         elif options["redo"]:
             consequence = f"{subject} will get the restored data again, and the current data is kept"

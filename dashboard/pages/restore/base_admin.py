@@ -22,7 +22,7 @@ from dashboard.pages.common.base import SEARCH_SCOPE_HELP, current_user
 from dashboard.pages.common.bulk_delete import confirm_bulk_delete, confirmation_url, selected_rows
 from dashboard.pages.common.confirm import Confirmation, confirm_action
 from dashboard.pages.common.job_admin import HistoryAdmin
-from dashboard.pages.common.views import USER_ERRORS, report_errors
+from dashboard.pages.common.views import USER_ERRORS, render_page, report_errors
 from dashboard.pages.restore.forms import MODE_DESCRIPTIONS
 from dashboard.pages.restore.selected_tables import new_table_name
 from dashboard.pages.restore.switch_over import switch_over_page
@@ -35,6 +35,7 @@ from jobs.models.history import DRILL, REPAIR
 from jobs.runtime.summaries import subject_of
 from jobs.undo import operations
 from jobs.undo.drop_copy import drop_copy, has_copy
+from jobs.undo.swap_risks import SwapStopped
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. Other tables are not changed."
@@ -127,15 +128,20 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 
     def undo_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = _adapt_for_kept_rows(undo_confirmation(row), row)
-        return self._confirm_and_run(request, row, plan, operations.undo, operations.undo_message(row))
+        undo = partial(operations.undo, accept=request.POST.getlist("accept"))
+        return self._confirm_and_run(request, row, plan, undo, operations.undo_message(row))
 
     def redo_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = _adapt_for_kept_rows(redo_confirmation(row), row)
-        return self._confirm_and_run(request, row, plan, operations.redo, operations.redo_message(row))
+        redo = partial(operations.redo, accept=request.POST.getlist("accept"))
+        return self._confirm_and_run(request, row, plan, redo, operations.redo_message(row))
 
     def drop_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = drop_confirmation(row)
-        if row.uses_undo_tables:
+        if name := row.held_name:
+            lost = f"The held database {name}. A re-run then has to load it again."
+            plan = replace(plan, title=f"Drop {name}", word=name, lost=[lost], blocked=[])
+        elif row.uses_undo_tables:
             after = "The repair can then not be undone or redone." if row.mode == REPAIR else ""
             if new_table_name(row.flags) and not row.undone_at:
                 after = "The restore can then not be undone."
@@ -197,6 +203,11 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         def do() -> HttpResponseBase:
             try:
                 result = act(row, by=current_user(request))
+            except SwapStopped as stop:
+                asking = replace(plan, risks=stop.risks)
+                return render_page(
+                    self, request, "common/confirm.html", plan.title, invalid=True, plan=asking, back=page
+                )
             except USER_ERRORS as error:
                 messages.error(request, str(error))
                 return redirect(page)

@@ -77,7 +77,8 @@ def _check_missing_copies() -> Iterator[Finding]:
 def _check_temporary_databases() -> Iterator[Finding]:
     since = Q(completed_at__lt=Now() - RECONCILE_GRACE, temporary_name__isnull=False)
     for model in (RestoreJob, MigrationJob):
-        for name in model._default_manager.filter(since).values_list("temporary_name", flat=True)[:20]:
+        rows = model._default_manager.filter(since).defer("log").order_by("completed_at")[:20]
+        for name in [row.temporary_name for row in rows if not row.held_name]:
             message = "A finished job may have left it on the target server, which is unreachable."
             remedy = "Make the server reachable (pgbr retries for 7 days), or drop the database manually."
             yield warning(f"temporary database {name!r}", message, remedy)

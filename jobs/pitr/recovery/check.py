@@ -12,6 +12,7 @@ from jobs.restore.check import CheckResult, open_sessions
 from jobs.restore.default_mode import NEW_DATABASE, TABLES_IN_PLACE, default_mode
 from jobs.restore.preflight.compatibility import check_version
 from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.live_state import missing_rows_risks
 from jobs.restore.preflight.losses import Losses
 from jobs.restore.preflight.pg_cron import check_scheduler
 from jobs.restore.preflight.target_state import check_database, check_server
@@ -73,8 +74,9 @@ def check_target(
         *check_version(major, FUTURE_DUMP, facts, flags, "recovered data"),
         *(check_scheduler(facts, session) if mode == "replace" else ()),
     ]
-    if inside is not None and (mode == "replace" or (flags.clean and not in_place)):
-        found += _check_unlogged(inside, name)
+    if inside is not None and (mode == "replace" or (flags.clean and not flags.selects)):
+        unlogged = find_missing_rows(inside, DumpFlags(), in_recovery=True).unlogged
+        found += map(Finding.of_risk, missing_rows_risks(inside, name, unlogged))
     if losses.unverified and not flags.as_table:
         where = f'"{name}"' if mode == "replace" else format_names(losses.unverified)
         detail = f"The recovered rows are known only after the replay. {COUNTED_LATER if in_place else ''}"
@@ -133,14 +135,4 @@ def _check_mode(facts: TargetFacts, flags: RestoreFlags, mode: str, *, in_place:
             "ok",
             f"The tables that match {format_names(flags.tables)} will get their recovered rows",
             "Missing tables are created. The current rows are kept for Undo. Other tables are not changed.",
-        )
-
-
-def _check_unlogged(inside: Session, name: str) -> Iterator[Finding]:
-    if tables := find_missing_rows(inside, DumpFlags(), in_recovery=True).unlogged:
-        yield Finding(
-            "warn",
-            f'The unlogged tables of "{name}" lose their rows: {format_names(tables)}',
-            "The WAL does not contain the rows of unlogged tables, so they are recovered empty.",
-            "To keep these rows, recover only the tables that you need (`--table`).",
         )

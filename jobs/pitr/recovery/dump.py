@@ -30,7 +30,7 @@ from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import decode_name, name_bytes
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed
 from pgbr.postgres.dump.flags import DumpFlags
-from pgbr.postgres.dump.missing_rows import find_missing_rows
+from pgbr.postgres.dump.missing_rows import MissingRows, find_missing_rows
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.scope import restore_scope
@@ -114,9 +114,8 @@ def _dump(
         dumper.source = replace(source, weights=weights)
     stored = dumper.add_roles(dumper.run("recovered.dump", dump_flags))
     monetary = monetary or recovered.server.source_settings.get(MONETARY, "")
-    stored = replace(
-        stored, manifest=stored.manifest | {"database": stored.database | {SOURCE_KEY: monetary}}
-    )
+    manifest = stored.manifest | {"database": stored.database | {SOURCE_KEY: monetary}}
+    stored = replace(stored, manifest=manifest | MissingRows(unlogged).as_manifest())
     warnings = [*recovered.route.warnings, *dumper.warnings]
     if unlogged:
         warnings.append(

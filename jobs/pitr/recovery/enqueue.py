@@ -39,6 +39,7 @@ from jobs.queue.enqueue import enqueue
 from jobs.restore.acceptance import require_checks
 from jobs.restore.check import CheckResult, add_queue_warning
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
+from jobs.restore.held import find_holder
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import sort_by_severity
 from jobs.restore.target_server import names
@@ -74,6 +75,7 @@ class RecoveryOrder:
     keys: Sequence[str] = field(default=(), repr=False)
     time_warnings: Sequence[str] = ()
     accept: Sequence[str] = ()
+    is_loaded: bool = False
 
     @property
     def source_name(self) -> str:
@@ -183,7 +185,7 @@ def rerun_recovery(row: RestoreJob, *, by: User) -> UUID:
         raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
     server, source, at, point = recorded_target(row.recovery)
     order = RecoveryOrder(server, source, at, point, row.database, row.mode, row.target_name, row.flags)
-    return enqueue_recovery(order, by=by)
+    return enqueue_recovery(replace(order, is_loaded=find_holder(row) is not None), by=by)
 
 
 def plan_when_stored(
@@ -238,7 +240,8 @@ def _validate(order: RecoveryOrder, by: User) -> tuple[RestoreFlags, RecoveryPla
     if source and (not source.isprintable() or len(source.encode()) > names.MAX_NAME_BYTES):
         raise ServiceError(f"{source[:100]!r} is not the name of a PostgreSQL database.")
     plan = plan_when_stored(order.server, at=order.at, point=order.point)
-    require_keys(order.server, plan, order.keys)
+    if not order.is_loaded:
+        require_keys(order.server, plan, order.keys)
     return flags, plan
 
 

@@ -1,19 +1,20 @@
-"""Run the access check as part of a restore, migration, recovery or refresh. It only ever warns."""
+"""Run the access check as part of a restore, migration, recovery or refresh."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 import psycopg
 
 from jobs.restore.access_check.compare import Comparison, resolve_roles
-from jobs.restore.access_check.live import read_access, read_roles
+from jobs.restore.access_check.live import OWN_ROLES, read_access, read_roles
 from jobs.restore.access_check.model import PUBLIC_SCHEMA, DatabaseAccess
 from jobs.restore.access_check.recorded import RecordedAccess
 from jobs.restore.access_check.report import access_warnings
+from jobs.restore.access_check.risks import GAINED, LOST, as_damage, changed_access, wrong_access
 from jobs.restore.analyze import cancellable_session
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.target_server.destination import DestinationSpec
@@ -37,15 +38,19 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class SourceAccess:
-    """The source's saved roles and database settings, and whether it was dumped without privileges."""
+    """The source's saved roles and database settings, and whether it was dumped without privileges.
+
+    `usual_warnings` are those of the target's previous refresh. Differences that it had too are no risk.
+    """
 
     globals_sql: Callable[[], bytes] | None = None
     omits_privileges: bool = False
     settings: SettingsPlan = field(default_factory=SettingsPlan)
+    usual_warnings: Sequence[str] = ()
 
 
 class AccessCheck:
-    """The check of one load. Call `before_load`, `after_load` and `warnings`, in this order."""
+    """The check of one load. Call `before_load`, `after_load` and `compare`, in this order."""
 
     def __init__(self, loader: ArchiveLoader, spec: DestinationSpec, source: SourceAccess) -> None:
         self._loader, self._spec, self._source = loader, spec, source
@@ -72,7 +77,8 @@ class AccessCheck:
         with self._recording_errors():
             self._after = self._read(restored)
 
-    def warnings(self, restored: str) -> list[str]:
+    def compare(self, restored: str) -> list[str]:
+        """Record the job's risks, and return the warnings for a job that continues."""
         if not self._is_needed:
             return []
         if not self._error:
@@ -85,7 +91,7 @@ class AccessCheck:
         # A refreshed database gets the target's owner and grants only in the swap.
         self._add_database(self._after, lock.name if self._is_refresh else restored)
         roles = read_roles(lock.any_session)
-        ((login, user),) = lock.any_session.execute("SELECT session_user::text, current_user::text")
+        ((login, user),) = lock.any_session.execute(OWN_ROLES)
         try:
             source_roles, unread = self._read_source_roles(), []
         except (JobFailed, PgToolsError, StoreError) as error:
@@ -100,11 +106,25 @@ class AccessCheck:
             is_refresh=self._is_refresh,
         )
         comparison.run()
+        self._loader.control.risks.discard(GAINED, LOST)  # They were only predicted.
         if self._is_refresh:  # Its options are not the user's choice.
             flags = RestoreFlags()
         elif self._source.omits_privileges:
             flags = replace(flags, no_privileges=True)
-        return [*access_warnings(comparison, flags, lock.name, login), *unread]
+        warnings = list(access_warnings(comparison, flags, lock.name, login))
+        if not set(warnings).issubset(self._source.usual_warnings):
+            self._record_risks(comparison, flags)
+        return [*warnings, *unread]
+
+    def _record_risks(self, comparison: Comparison, flags: RestoreFlags) -> None:
+        risks, name = self._loader.control.risks, self._loader.lock.name
+        damage = wrong_access(comparison, flags, name)
+        for risk in changed_access(comparison, name):
+            if self._spec.via_swap or risk.name in risks.accepted:
+                risks.add(risk)
+            else:  # The load is committed, so it is too late to stop.
+                damage.append(risk)
+        risks.add(*as_damage(damage))
 
     def _read_target(self) -> None:
         with self._recording_errors():

@@ -128,14 +128,27 @@ class Comparison:
         return names
 
     def replaced_policies(self) -> list[Policy]:
-        """Return the target's policies that the job has dropped, or given other conditions."""
+        """Return the target's policies that the job has dropped, or given other conditions or roles."""
         replaced = []
         for table in sorted(self.before.policies.keys() & self.after.objects.keys()):
             for old in self.before.policies[table].values():
                 new = self.after.policies.get(table, {}).get(old.name)
-                if new is None or self._has_other_conditions(old, new):
+                if new is None or self._has_other_conditions(old, new) or self._has_other_logins(old, new):
                     replaced.append(old)
         return replaced
+
+    def returning_policies(self) -> list[Policy]:
+        """Return the policies that the target's tables lack now. A refresh is meant to bring new ones."""
+        returning = []
+        for table, policies in sorted(self.after.policies.items()):
+            if self.keeps_row_security(table) and not self.is_refresh:
+                present = self.before.policies.get(table, {})
+                returning += [policy for name, policy in policies.items() if name not in present]
+        return returning
+
+    def keeps_row_security(self, table: Name) -> bool:
+        earlier = self.before.objects.get(table)
+        return earlier is not None and earlier.row_security and self.after.objects[table].row_security
 
     def lost_defaults(self) -> list[DefaultPrivilege]:
         """Return the target's default privileges that are gone, except in schemas that are gone too."""
@@ -152,6 +165,9 @@ class Comparison:
         # PostgreSQL prints some conditions differently once they are restored, but the dump has the old text.
         recorded = self.source.policies.get(old.table, {}).get(old.name)
         return recorded is None or old != recorded._replace(roles=old.roles)
+
+    def _has_other_logins(self, old: Policy, new: Policy) -> bool:
+        return not self.is_refresh and self.roles.logins_of(old.roles) != self.roles.logins_of(new.roles)
 
     def _stands_for(self, role: str, source_role: str) -> bool:
         if role == source_role:

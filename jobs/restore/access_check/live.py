@@ -62,6 +62,7 @@ FROM pg_policies
 ROLE_NAMES = """
 SELECT id::text, CASE id WHEN 0 THEN '' ELSE pg_get_userbyid(id)::text END FROM unnest(%s::oid[]) AS id
 """
+OWN_ROLES = "SELECT session_user::text, current_user::text"
 LOGINS = "SELECT rolname::text FROM pg_roles WHERE rolcanlogin"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -31,6 +32,8 @@ PREDEFINED_PRIVILEGES = {
 DATABASE_OWNER = "pg_database_owner"
 # An imaginary group of the logins that have BYPASSRLS. No real role's name contains a null character.
 BYPASS = "\0bypass"
+CAST = re.compile(r"::(?:character varying|double precision|\w+)(?:\[\])?")
+INNERMOST_GROUP = re.compile(r"\(([^()]*)\)")
 
 
 class Name(NamedTuple):
@@ -153,6 +156,17 @@ class DatabaseAccess:
             admitted = {(policy.name, role) for role in policy.roles}
             self.objects[policy.table] = rules._replace(policies=rules.policies | admitted)
 
+    def adopt_spelling(self, other: DatabaseAccess) -> None:
+        """Give each policy the conditions of its namesake in `other`, if they are only spelled differently.
+
+        PostgreSQL prints some conditions with other casts and parentheses once they have been restored.
+        """
+        for table, policies in self.policies.items():
+            for name, policy in policies.items():
+                namesake = other.policies.get(table, {}).get(name)
+                if namesake and _outline(namesake.conditions) == _outline(policy.conditions):
+                    policies[name] = policy._replace(conditions=namesake.conditions)
+
     def add_database(self, settings: DatabaseSettings) -> None:
         """Add the rules of the database itself, and put its owner in the place of pg_database_owner."""
         grants = frozenset((role, Right(name)) for role, name in settings.grants)
@@ -160,6 +174,18 @@ class DatabaseAccess:
         owner = {DATABASE_OWNER: {settings.owner}}
         renamed = {rules: rename_roles(rules, owner, owner) for rules in set(self.objects.values())}
         self.objects = {name: renamed[rules] for name, rules in self.objects.items()}
+
+
+def _outline(conditions: str) -> str:
+    """Return conditions without casts, quotes, white space, and the parentheses that group no OR."""
+
+    def unwrap(group: re.Match[str]) -> str:
+        return f"{{{group[1]}}}" if " OR " in group[1] else group[1]
+
+    text, count = CAST.sub("", conditions.replace('"', "")), 1
+    while count:
+        text, count = INNERMOST_GROUP.subn(unwrap, text)
+    return "".join(text.split())
 
 
 def quote_role(name: str) -> str:

@@ -17,6 +17,8 @@ from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_OBJECTS_SHOWN = 5
 MAX_SCRIPT_CHARS = 1_000_000
+NO_ROWS = "no rows of {}, because no policy applies"
+HIDDEN_ROWS = "rows of {} that row security should hide"
 CHANGE_TABLES = "change the owners or the policies of these tables."
 CHANGE_ROUTINES = "use ALTER ROUTINE ... OWNER TO."
 KEEP_IN_REFRESH = (
@@ -29,7 +31,7 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
     statements = partial(Statements, found, database, user)
     requested, losses = [], []
     for loss in found.losses:
-        if _is_requested(loss, flags):
+        if is_requested(loss, flags):
             requested.append(loss)
         else:
             losses.append(loss)
@@ -39,7 +41,7 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         if missing:
             names = join_names(sorted(missing), len(missing))
             lines.append(f"- {names}: no such login on this server. The statements below set no password.")
-        lines += _describe(losses, missing, "no rows of {}, because no policy applies")
+        lines += describe_changes(losses, missing, NO_ROWS)
         yield _warning(lines, "To give it back,", statements().give_back(losses), CHANGE_TABLES)
     if requested:
         yield escape_controls(
@@ -48,7 +50,7 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         )
     if found.gains:
         lines = [f'{format_names(_logins(found.gains))} gained access in "{database}".']
-        lines += _describe(found.gains, set(), "rows of {} that row security should hide")
+        lines += describe_changes(found.gains, set(), HIDDEN_ROWS)
         yield _warning(lines, "To take it away,", statements().take_away(found.gains), CHANGE_TABLES)
     if definers := found.misowned_definers():
         others = set(definers).difference(*(loss.names for loss in losses if loss.right == OWNERSHIP))
@@ -62,6 +64,10 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         )
         purpose = KEEP_IN_REFRESH if found.is_refresh else "To bring them back,"
         yield _warning([line], purpose, statements().restore_policies(policies), "")
+    if policies := found.returning_policies():
+        line = f'these policies are new in "{database}": {format_names(map(str, policies))}.'
+        script = [f"DROP POLICY IF EXISTS {policy.quoted};" for policy in policies]
+        yield _warning([line], "To remove them,", script, "")
     if not found.is_refresh:  # A refresh copies the target's.
         yield from _default_warnings(found.lost_defaults(), found.gained_defaults(), database)
 
@@ -72,15 +78,15 @@ def _default_warnings(
     if not lost and not gained:
         return
     lines = [f'the default privileges for new objects in "{database}" have changed.']
-    lines += [f"- Before: {_describe_default(default)}." for default in lost]
-    lines += [f"- Now: {_describe_default(default)}." for default in gained]
+    lines += [f"- Before: {describe_default(default)}." for default in lost]
+    lines += [f"- Now: {describe_default(default)}." for default in gained]
     # Removals come first, because an old and a new entry may share privileges.
     script = [f"{default.statement(enable=False).decode()};" for default in gained]
     script += [f"{default.statement(enable=True).decode()};" for default in lost]
     yield _warning(lines, "To set the previous ones again,", script, "")
 
 
-def _describe_default(default: DefaultPrivilege) -> str:
+def describe_default(default: DefaultPrivilege) -> str:
     verb = "gets" if default.added else "does not get"
     privileges = ", ".join(default.privileges) + (" with grant option" if default.grantable else "")
     objects = f"the {default.objects.lower()} that {default.creator} creates"
@@ -89,7 +95,7 @@ def _describe_default(default: DefaultPrivilege) -> str:
     return f"{default.grantee or 'PUBLIC'} {verb} {privileges} on {objects}"
 
 
-def _is_requested(loss: Change, flags: RestoreFlags) -> bool:
+def is_requested(loss: Change, flags: RestoreFlags) -> bool:
     if loss.role == loss.expected.owner:
         return not flags.wants_owners
     if loss.right == SOME_ROWS:
@@ -101,7 +107,7 @@ def _logins(changes: list[Change]) -> set[str]:
     return set().union(*(change.logins for change in changes))
 
 
-def _describe(changes: list[Change], skipped: set[str], about_rows: str) -> list[str]:
+def describe_changes(changes: list[Change], skipped: set[str], about_rows: str) -> list[str]:
     """Return one line for each set of logins with the same changes."""
     by_login = defaultdict(list)
     for change in changes:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import psycopg
 
 from jobs.restore.extensions.usage import Extension
+from jobs.restore.steps_left import StepLeft
 from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
@@ -136,7 +137,9 @@ def start_workers(lock: TargetLock, *, interrupted: bool = False) -> list[str]:
     except (psycopg.Error, PgToolsError) as error:
         reason = first_line(error).rstrip(".")
         return [
-            f'The background jobs of TimescaleDB may be stopped in "{lock.name}": {reason}. '
-            "To start them, have a PostgreSQL superuser run there: SELECT timescaledb_post_restore();"
+            StepLeft(
+                f'The background jobs of TimescaleDB may be stopped in "{lock.name}": {reason}. '
+                "To start them, have a PostgreSQL superuser run there: SELECT timescaledb_post_restore();"
+            )
         ]
     return []

@@ -57,6 +57,10 @@ class Forecast(Finding):
     """A finding that the job itself settles, and so does not repeat among its warnings."""
 
 
+class Shortfall(Finding):
+    """A finding about a step that the job leaves to the user, so that it is unfinished."""
+
+
 class LaterRows(Forecast):
     """A finding about the rows that were added after the source's time, which a restore removes."""
 

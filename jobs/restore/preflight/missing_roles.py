@@ -11,6 +11,7 @@ from typing import Any
 from jobs.restore.preflight.compatibility import failure_level
 from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.role_sources import SourceRoles
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.introspect.server_roles import TargetRoles
@@ -57,6 +58,7 @@ class RoleCheck:
     facts: TargetFacts
     inspect: Callable[[], TargetRoles]
     outline: bool = False
+    is_source_server: bool = False
 
     def run(self) -> RoleReview:
         if not self.mode:
@@ -69,7 +71,7 @@ class RoleCheck:
         found = [*self._check_missing(named, plan), *self._check_unread_script(plan)]
         facts = self.facts
         if self._creates:
-            found += _describe_plan(plan, facts)
+            found += _describe_plan(plan, facts, is_source=self.is_source_server)
             assumable = plan.names if facts.superuser else set(plan.self_grants)
             facts = replace(facts, roles=facts.roles | plan.names, assumable=facts.assumable | assumable)
         found += [*self._check_owners(named, facts), *self._check_superuser_owners(named)]
@@ -298,8 +300,11 @@ class RoleCheck:
             )
 
 
-def _describe_plan(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]:
-    """Say what the job will create and grant, and what it will leave to the user."""
+def _describe_plan(plan: RolePlan, facts: TargetFacts, *, is_source: bool) -> Iterator[Finding]:
+    """Say what the job will create and grant, and what it will leave to the user.
+
+    `is_source` means that the target is on the source's server, so its missing roles were dropped.
+    """
     if plan.roles:
         joins = f' The role "{facts.user}" joins {", ".join(plan.self_grants)}.' if plan.self_grants else ""
         yield Finding(
@@ -318,7 +323,10 @@ def _describe_plan(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]:
         for role in plan.roles
         for attribute in sorted(role.attributes & PRIVILEGED_ATTRIBUTES)
     ]
-    if rights:
+    if rights and is_source:
+        message = f"Roles that were dropped return with rights on the whole server: {', '.join(rights)}."
+        yield Finding.of_risk(FoundRisk("dropped-role", message, sorted(created)))
+    elif rights:
         title = "The restore grants rights that apply to the whole server, as in the source"
         yield Finding("warn", title, f"These are: {', '.join(rights)}.")
     yield from _describe_omissions(plan, facts)

@@ -18,7 +18,7 @@ from jobs.restore.extensions.pg_cron import (
 )
 from jobs.restore.extensions.usage import Source
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding, Forecast
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 
@@ -70,7 +70,7 @@ def check_scheduler(facts: TargetFacts, session: Session) -> Iterator[Finding]:
         return
     version, _ = session.execute(DEFAULT_VERSION).fetchone() or ("", "")
     if _number(version) < _number(RESTARTS_SINCE):
-        yield Finding(
+        yield Shortfall(
             "warn",
             SCHEDULER_STOPS,
             "The swap disconnects its scheduler, which returns by itself only from pg_cron "

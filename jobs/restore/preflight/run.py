@@ -144,8 +144,9 @@ def streaming_finding(needed_bytes: int, free_bytes: int) -> Finding:
 
 def check_backup(stored: BackupFile) -> Iterator[Finding]:
     """Warn if a backup lacks rows that could not be dumped, or may be older than its date."""
-    for warning in MissingRows.from_manifest(stored.manifest).warnings():
-        yield Finding("warn", "Some rows are missing from this backup", warning)
+    if not stored.recovered:  # A recovery names its unlogged tables itself.
+        for warning in MissingRows.from_manifest(stored.manifest).warnings():
+            yield Finding("warn", "Some rows are missing from this backup", warning)
     standby = Standby.from_manifest(stored.manifest)
     if standby:
         for warning in standby.warnings():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from jobs.restore.preflight.finding import Finding, LevelName
+from jobs.restore.preflight.live_state import replication_risks
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.versions import NEWEST_MAJOR, untested_version
@@ -215,31 +216,8 @@ def _check_swap(facts: TargetFacts, instead: str) -> Iterator[Finding]:
 
 
 def _check_swap_effects(facts: TargetFacts) -> Iterator[Finding]:
-    """Warn about subscriptions, replication slots and a tablespace that the swap does not carry over.
-
-    The worker copies warnings into the job's result, so they must also read correctly after the swap.
-    """
-    if facts.subscriptions:
-        yield Finding(
-            "warn",
-            f'Replication into "{facts.name}" stops at the swap, because the previous database keeps '
-            f"{pluralize(len(facts.subscriptions), 'enabled subscription')}: "
-            f"{', '.join(sorted(facts.subscriptions))}",
-            "The previous database continues to receive the changes, and it cannot be dropped while it has "
-            "a subscription. Subscriptions restored from a dump are disabled.",
-            "After the swap, run DROP SUBSCRIPTION in the previous database and subscribe again in the "
-            "restored one.",
-        )
-    if facts.replication_slots:
-        yield Finding(
-            "warn",
-            f'Replication from "{facts.name}" stops at the swap, because the previous database keeps '
-            f"{pluralize(len(facts.replication_slots), 'replication slot')}: "
-            f"{', '.join(sorted(facts.replication_slots))}",
-            "Consumers cannot use these slots in the restored database, and an unused slot retains WAL.",
-            "After the swap, drop each slot with pg_drop_replication_slot(), create it again in the restored "
-            "database, and resynchronize its consumer.",
-        )
+    """Report the replication and the tablespace that the swap does not carry over."""
+    yield from map(Finding.of_risk, replication_risks(facts, via_swap=True))
     if not facts.may_use_tablespace:
         yield Finding(
             "warn",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from jobs.restore.preflight.finding import Finding, Forecast
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
@@ -181,7 +181,7 @@ def effects(
         )
     for entry, reason in recreation.skipped.items():
         if entry.kind != "TABLE":
-            yield Finding("warn", f"The {describe(entry, relations)} is not recreated: {reason}")
+            yield Shortfall("warn", f"The {describe(entry, relations)} is not recreated: {reason}")
     if left_out:
         yield Finding(
             "warn",

@@ -7,7 +7,7 @@ swap), or into the target itself, normally in a single transaction.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -63,6 +63,7 @@ class Destination:
     promote: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
     warnings: list[str] = field(default_factory=list)
     tuned: list[str] = field(default_factory=list)
+    is_held: bool = False  # See `jobs.restore.held`.
 
 
 LoadFunction = Callable[[Destination], None]
@@ -89,6 +90,8 @@ class DestinationSpec:
     inspect: Callable[[Destination], None] | None = None
     scrub: Callable[[str], None] | None = None
     sequences: SequenceHandover | None = None
+    incomplete_tables: Sequence[str] = ()  # See `missing_rows_risks`.
+    source: tuple[str, str] = ("", "")  # the system identifier and the name of the source database
 
 
 def save_history(job: Job, control: JobControl, **columns: Any) -> None:
@@ -118,8 +121,8 @@ def open_destination(
 
     `defaults` are settings for this role's sessions in a temporary database.
 
-    On exit the temporary database is dropped. If that fails, its name stays in the history row for later
-    cleanup. Raises `JobFailed`.
+    On exit the temporary database is dropped, unless it is held. If that fails, its name stays in the history
+    row for later cleanup. Raises `JobFailed`.
     """
     if not spec.via_swap:
         save_history(job, control, touched_at=Now(), landed_server=lock.server_identity())
@@ -131,8 +134,8 @@ def open_destination(
     name = names.temporary_database_name(job.id, job.claim_id)
     save_history(job, control, temporary_name=name)
     settled = True
+    destination = Destination(lock.conninfo.replace_database(name), True, dict)
     try:
-        destination = Destination(lock.conninfo.replace_database(name), True, dict)
         owner = spec.owner if spec.mode == "new" else create.owner_of(lock.maintenance_session, lock.name)
         tablespace = "" if spec.mode == "new" else create.tablespace_of(lock.maintenance_session, lock.name)
         properties = spec.properties
@@ -154,13 +157,13 @@ def open_destination(
             private.admit_own_role(lock.maintenance_session, name)
         destination.tuned = session_defaults.set_defaults(lock.maintenance_session, name, defaults or {})
         _require_reachable(lock, name)
-        destination.promote = lambda: _promote(lock, job, spec, control, name)
+        destination.promote = lambda: promote(lock, job, spec, control, name)
         yield destination
     except SwapOutcomeUnknown:
         settled = False
         raise
     finally:
-        if _drop_temporary(lock, name) and settled:
+        if not destination.is_held and _drop_temporary(lock, name) and settled:
             _clear_temporary_name(job)
 
 
@@ -185,7 +188,7 @@ def _require_reachable(lock: TargetLock, name: str) -> None:
         ) from error
 
 
-def _promote(
+def promote(
     lock: TargetLock, job: Job, spec: DestinationSpec, control: JobControl, name: str
 ) -> dict[str, Any]:
     """Give the restored database the target's name, and return columns for the history row."""
@@ -295,7 +298,7 @@ def was_swapped(lock: TargetLock, row: Any) -> bool:
         return False
     name = find_database_name(lock.any_session, row.landed_oid)
     if name is not None:
-        return not name.startswith(names.temporary_prefix(row.pk))
+        return not names.is_temporary_name(name)
     return row.kept_oid is not None and find_database_name(lock.any_session, row.kept_oid) == row.kept_name
 
 

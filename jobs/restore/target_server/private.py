@@ -42,5 +42,9 @@ def copy_access(session: Session, target: str, name: str) -> None:
 
 def switch_connections(session: Session, outgoing: str, incoming: str) -> None:
     """Close the database that a swap sets aside, which may have unscrubbed values, and open the other."""
-    session.execute(ALLOW_CONNECTIONS.format(sql.Identifier(outgoing), False))
-    session.execute(ALLOW_CONNECTIONS.format(sql.Identifier(incoming), True))
+    allow_connections(session, outgoing, allowed=False)
+    allow_connections(session, incoming, allowed=True)
+
+
+def allow_connections(session: Session, name: str, *, allowed: bool) -> None:
+    session.execute(ALLOW_CONNECTIONS.format(sql.Identifier(name), allowed))

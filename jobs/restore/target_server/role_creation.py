@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import psycopg
 
+from jobs.restore.steps_left import StepLeft
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
@@ -32,9 +33,12 @@ def create_roles(session: Session, plan: RolePlan) -> list[str]:
         for role in created:
             problems += _restore_settings(session, role)
     if not created:
-        return problems
+        return list(map(StepLeft, problems))
     names = ", ".join(role.name for role in created)
-    return [f"These roles were created, and remain if the restore fails or is undone: {names}.", *problems]
+    return [
+        f"These roles were created, and remain if the restore fails or is undone: {names}.",
+        *map(StepLeft, problems),
+    ]
 
 
 def _create_role(session: Session, role: SavedRole, plan: RolePlan, problems: list[str]) -> bool:

@@ -45,12 +45,14 @@ WHERE datname = current_database() AND usesysid IS NOT NULL AND pid <> pg_backen
 class SequenceHandover:
     """The sequences in one swap of the locked target. Without `advances`, they are only compared.
 
-    `warnings` names the IDs that may be issued again, according to the latest comparison.
+    `warnings` names the IDs that may be issued again, according to the latest comparison. `stuck` has
+    the sequences that should be advanced, but cannot be.
     """
 
     def __init__(self, lock: TargetLock, *, advances: bool) -> None:
         self.advances = advances
         self.warnings: list[str] = []
+        self.stuck: list[str] = []
         self._lock = lock
         self._sessions: tuple[Session, Session] | None = None
         self._pids: set[int] = set()
@@ -140,6 +142,7 @@ class SequenceHandover:
 
     def _report(self, difference: Difference) -> None:
         self.warnings = []
+        self.stuck = difference.stuck if self.advances else []
         if self.advances and difference.left_alone:
             names = difference.describe_left_alone()
             self.warnings = [f"Some sequences were not advanced, and may issue IDs again. {names}"]

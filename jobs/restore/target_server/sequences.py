@@ -67,6 +67,7 @@ class SequenceState:
 
 
 Sequences = dict[RelationKey, SequenceState]
+OUT_OF_RANGE, NOT_WRITABLE = "Out of range", "No privilege to update"
 
 
 @dataclass
@@ -80,6 +81,11 @@ class Difference:
     behind: list[str] = field(default_factory=list)
     moves: list[tuple[int, int, bool]] = field(default_factory=list)
     left_alone: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+
+    @property
+    def stuck(self) -> list[str]:
+        """The sequences that are certain to issue IDs again, even if all `moves` are made."""
+        return [*self.left_alone.get(OUT_OF_RANGE, ()), *self.left_alone.get(NOT_WRITABLE, ())]
 
     def describe_left_alone(self) -> str:
         return " ".join(f"{reason}: {join_names(names)}." for reason, names in self.left_alone.items())
@@ -123,9 +129,9 @@ def compare_sequences(live: Sequences, incoming: Sequences) -> Difference:
             name += f" ({new.next_value})" if is_one else f" ({new.next_value} to {old.last_issued})"
             difference.behind.append(name)
             if not new.low <= old.next_value <= new.high:
-                difference.left_alone["Out of range"].append(name)
+                difference.left_alone[OUT_OF_RANGE].append(name)
             elif not new.writable:
-                difference.left_alone["No privilege to update"].append(name)
+                difference.left_alone[NOT_WRITABLE].append(name)
             else:
                 difference.moves.append((new.oid, old.value, old.is_called))
     return difference

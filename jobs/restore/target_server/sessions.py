@@ -147,18 +147,18 @@ def evict_connections(
     def sweep(done: threading.Event) -> None:
         while not done.is_set():
             try:
-                blockers[:] = _terminate_others(session, databases, pid, spared)
+                blockers[:] = terminate_others(session, databases, pid, spared)
             except psycopg.Error:
                 return
             done.wait(POLL_SECONDS)
 
     with closing(session):
-        blockers[:] = _terminate_others(session, databases, pid, spared)
+        blockers[:] = terminate_others(session, databases, pid, spared)
         with run_alongside(sweep):
             yield blockers
 
 
-def _terminate_others(
+def terminate_others(
     session: Session, databases: Sequence[str], holder: int, spared: Container[int]
 ) -> list[str]:
     """Terminate other connections to these databases, and return those that cannot be terminated.

@@ -8,6 +8,7 @@ from dataclasses import replace
 import psycopg
 from psycopg import sql
 
+from jobs.restore.steps_left import StepLeft
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.settings_plan import SettingsPlan, merge, with_script_effects
 from jobs.runtime.errors import first_line
@@ -74,8 +75,10 @@ def apply_settings(
                     )
                 refused.setdefault(reason.replace(restored, lock.name), []).append(final.shown)
     return warnings + [
-        f"A database setting or grant could not be restored: {reason.rstrip('.')}. Fix the cause or connect "
-        f"as a superuser, and run: {' '.join(texts)}"
+        StepLeft(
+            f"A database setting or grant could not be restored: {reason.rstrip('.')}. Fix the cause or "
+            f"connect as a superuser, and run: {' '.join(texts)}"
+        )
         for reason, texts in refused.items()
     ]
 

@@ -87,6 +87,8 @@ def plan_roles(
             continue
         if one.member not in members or one.group not in relevant:
             continue
+        if one.member in facts.roles and one.group in facts.roles:  # It may have been revoked on purpose.
+            continue
         statement = one.statement(with_options=facts.major >= MEMBERSHIP_OPTIONS_SINCE)
         if one.group in dangerous:
             plan.forbidden.append(statement)

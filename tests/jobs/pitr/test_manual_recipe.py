@@ -148,3 +148,23 @@ def test_documented_script_refuses_the_incrementals_that_pgbr_refuses(superuser,
     manifest = stored.path_of(server, f"{child.backup.storage_key}.json")
     manifest.write_text(manifest.read_text().replace("{", '{"failed_drill": "1",', 1))
     assert is_refused(stored.put_base(server, 3, parent=child))
+
+
+def test_documented_script_fails_at_a_gap_in_the_wal(make_source, superuser, tmp_path):
+    source, storage = make_source(17), stored.folder_storage(tmp_path / "storage")
+    server = protect(
+        register(superuser, "shop", source.url("shop"), by=superuser), superuser, storage=storage
+    )
+    folder = tmp_path / "storage" / server.folder
+    with streaming(server) as streamer:
+        run(source, "CREATE TABLE orders AS SELECT 1 AS id")
+        for number in (2, 3, 4):
+            run(source, "SELECT pg_switch_wal()", f"INSERT INTO orders VALUES ({number})")
+        streamer.catch_up()
+    assert recover_by_hand(source, folder, 0) == [1, 2, 3, 4]
+
+    segments = sorted({path.name[:24] for path in folder.glob("wal/*.zst")})
+    for path in folder.glob(f"wal/{segments[-2]}.*"):
+        path.unlink()
+    with pytest.raises(AssertionError, match="WAL is missing"):
+        recover_by_hand(source, folder, 0)

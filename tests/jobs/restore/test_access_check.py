@@ -23,6 +23,7 @@ from tests.jobs.restore.test_roles import LOGIN, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
+ACCEPT = "--accept=access-gained,access-lost"
 ROLES = f"""
     CREATE ROLE owners; CREATE ROLE writers; CREATE ROLE team IN ROLE writers;
     CREATE ROLE migrator {LOGIN} IN ROLE owners; CREATE ROLE web {LOGIN} IN ROLE team;
@@ -139,7 +140,7 @@ def test_named_logins_are_those_whose_access_changed_and_the_statements_restore_
     if seed % 3:
         target, mode = cli.target(None, shop.server, servers.SUPERUSER), "new"
 
-    warnings = cli.succeeds(backup, target, "--mode", mode)
+    warnings = cli.succeeds(backup, target, "--mode", mode, ACCEPT)
 
     actual = abilities(target)
     assert named(warnings, "lost") == {login for login, _ in expected - actual}
@@ -167,7 +168,7 @@ def test_grant_and_revocation_after_the_backup_are_reported(cli, shop, options):
     backup = cli.backup(shop)
     shop.execute("GRANT SELECT ON orders TO stranger; REVOKE ALL ON orders FROM writers")
     expected = abilities(shop)
-    warnings = cli.succeeds(backup, shop, *options)
+    warnings = cli.succeeds(backup, shop, *options, ACCEPT)
     assert (named(warnings, "lost"), named(warnings, "gained")) == ({"stranger"}, {"web"})
     follow(shop, warnings)
     assert run(shop.server, "TABLE orders", shop.name, "stranger") == []
@@ -188,7 +189,7 @@ def test_row_security_added_after_the_backup_is_reported(cli, shop, change, logi
     shop.execute("INSERT INTO orders DEFAULT VALUES")
     backup = cli.backup(shop)
     shop.execute(change)
-    warnings = cli.succeeds(backup, shop, "--mode=replace")
+    warnings = cli.succeeds(backup, shop, "--mode=replace", ACCEPT)
     assert run(shop.server, f"SELECT id FROM {table}", shop.name, login) == [1]
     follow(shop, warnings)
     assert run(shop.server, f"SELECT id FROM {table}", shop.name, login) == []
@@ -205,7 +206,7 @@ def test_default_privileges_changed_after_the_backup_are_reported(cli, shop):
         {alter} IN SCHEMA "Sales; EU" GRANT SELECT ON TABLES TO {AUDITOR}""")
     expected = run(shop.server, defaults, shop.name)
     shop.execute(f"CREATE SCHEMA later; {alter} IN SCHEMA later GRANT SELECT ON TABLES TO web")
-    warnings = cli.succeeds(backup, shop, "--mode=replace")
+    warnings = cli.succeeds(backup, shop, "--mode=replace", ACCEPT)
     assert run(shop.server, defaults, shop.name) != expected
     follow(shop, warnings)
     assert run(shop.server, defaults, shop.name) == expected
@@ -244,8 +245,10 @@ def test_missing_logins_and_memberships_are_reported_but_not_other_applications(
 
 
 @pytest.mark.parametrize(("option", "login"), [("--no-privileges", "web"), ("--no-owner", "migrator")])
-def test_requested_loss_gets_one_line(cli, shop, option, login):
-    (line,) = reports(cli.succeeds(cli.backup(shop), shop, "--mode=replace", option))
+def test_loss_that_follows_from_an_option_stops_too_and_gets_one_line(cli, shop, option, login):
+    backup = cli.backup(shop)
+    assert "--accept access-lost" in cli.refused(backup, shop, "--mode=replace", option)
+    (line,) = reports(cli.succeeds(backup, shop, "--mode=replace", option, ACCEPT))
     assert "\n" not in line
     assert login in named([line], "lost")
 

@@ -7,6 +7,9 @@ from collections.abc import Iterator
 import pytest
 from psycopg import sql
 
+from jobs.errors import Conflict
+from jobs.restore import apply
+from jobs.undo.operations import undo
 from tests import servers
 from tests.jobs.restore.cli import Cli, findings_text
 from tests.jobs.restore.cli import call as call
@@ -38,7 +41,7 @@ def server() -> Iterator[servers.TestServer]:
     servers.discard(private)
 
 
-def test_replace_warns_of_subscriptions_and_slots_left_in_the_previous_database(
+def test_job_stops_before_it_ends_a_subscription_or_leaves_a_slot_behind(
     cli: Cli, server: servers.TestServer
 ) -> None:
     target = cli.target(ORDERS, server)
@@ -51,19 +54,42 @@ def test_replace_warns_of_subscriptions_and_slots_left_in_the_previous_database(
     target.execute("ALTER SUBSCRIPTION feed ENABLE")
     target.execute("SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')")
 
-    before = findings_text(cli.check(backup, target), "warn")
-    in_place = findings_text(cli.check(backup, target, "--mode=existing", "--clean"), "warn")
-    row = cli.run(backup, target)
+    target.execute("DELETE FROM orders")
+
+    refusal = cli.refused(backup, target)
+    in_place = cli.refused(backup, target, "--mode=existing", "--clean")
+    stopped = cli.restores.take(target.registration, backup, "replace", target.name)
+    rows_after_stop = target.rows()
+    row = cli.run(backup, target, "--accept=replication-stops")
 
     for name in ("feed", "paused"):
         for change in ("DISABLE", "SET (slot_name = NONE)"):
             server.execute(sql.SQL(f"ALTER SUBSCRIPTION {name} {change}"), row.kept_name or target.name)
         server.execute(sql.SQL(f"DROP SUBSCRIPTION {name}"), row.kept_name or target.name)
-    assert row.status == "completed"
-    for text in (before, " ".join(row.warnings)):
-        assert "keeps 1 enabled subscription: feed." in text
-        assert "keeps 1 replication slot: consumer." in text
-    assert "Replication" not in in_place
+    assert rows_after_stop == {"public.orders": []}
+    assert target.rows() == {"public.orders": ["(1)"]}
+    assert stopped.found_risks[0].objects == ["feed", "consumer"]
+    assert "--accept replication-stops" in refusal
+    assert "feed" in in_place
+    assert "consumer" not in in_place
+
+
+def test_slot_that_is_newer_than_the_check_stops_the_swap_and_an_undo(
+    cli: Cli, server: servers.TestServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = cli.target(ORDERS, server)
+    backup, create = cli.backup(target), "SELECT pg_create_logical_replication_slot('late', 'pgoutput')"
+    monkeypatch.setattr(apply, "_require_complete", lambda *_: target.execute(create))
+    assert "--accept replication-stops" in cli.fails(backup, target)
+
+    target.execute("SELECT pg_drop_replication_slot('late'); DELETE FROM orders")
+    row = cli.run(backup, target)
+    target.execute(create)
+    with pytest.raises(Conflict, match="--accept replication-stops"):
+        undo(row, by=row.user)
+    assert target.rows() == {"public.orders": ["(1)"]}
+    undo(row, by=row.user, accept=["replication-stops"])
+    assert target.rows() == {"public.orders": []}
 
 
 def test_replace_keeps_the_targets_tablespace_after_the_advised_grant(

@@ -3,9 +3,10 @@
 import psycopg
 import pytest
 
+from jobs.history.rerun import rerun_job
 from jobs.restore.refresh.access import TargetAccess
 from jobs.restore.refresh.policies import TargetPolicies
-from tests.jobs.restore.conftest import completed
+from tests.jobs.restore.conftest import completed, stray
 from tests.jobs.restore.test_access_check import named, reports, script_in
 from tests.schedules.refresh.test_own_roles import (
     IDS,
@@ -23,6 +24,16 @@ GRANTED_TABLE = 'CREATE TABLE notes (id int); GRANT ALL ON notes TO "Stg App";'
 POLICY = "ALTER TABLE notes ENABLE ROW LEVEL SECURITY; CREATE POLICY mine ON notes TO {} USING (id < 3)"
 NEW_LEAD = "INSERT INTO crm.leads DEFAULT VALUES"
 with_each_staging = pytest.mark.parametrize("staging", [GRANTED_TABLE, OWN_TABLE], ids=["grantee", "owner"])
+
+
+def stop_and_accept(site, risk):
+    """Run a refresh that stops and holds nothing, and return its re-run, which accepts the risk."""
+    stopped = site.refresh()
+    assert f"--accept {risk}" in stopped.error
+    assert stray(site.server) == set()
+    names = [found.name for found in stopped.found_risks]
+    job_id = rerun_job(stopped.pk, by=stopped.user, confirmed=True, accept=names)
+    return completed(site.restores.finish(job_id))
 
 
 def follow_advice(site, job):
@@ -51,7 +62,7 @@ def test_policy_that_names_the_sources_role_is_reported(site, monkeypatch):
     monkeypatch.setattr(TargetPolicies, "choose_roles", lambda _self, policy: policy.roles)
     site.sql(POLICY.format("prod"), "shop")
     site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
-    job = completed(site.refresh())
+    job = stop_and_accept(site, "access-lost")
     assert as_application(site, IDS) == [(None,)]
     follow_advice(site, job)
     assert as_application(site, IDS) == [([1, 2],)]
@@ -61,7 +72,7 @@ def test_policy_that_names_the_sources_role_is_reported(site, monkeypatch):
 def test_policy_that_a_refresh_widens_or_drops_is_reported_and_can_be_kept(site, production):
     site.sql(production, "shop")
     site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
-    found = reports(completed(site.refresh()).warnings)
+    found = reports(stop_and_accept(site, "access-gained").warnings)
     assert as_application(site, IDS) == [([1, 2, 3, 4],)]
     (about_policy,) = (report for report in found if "mine ON public.notes" in report)
     for report in found:
@@ -71,6 +82,23 @@ def test_policy_that_a_refresh_widens_or_drops_is_reported_and_can_be_kept(site,
     site.edit(refresh_sql=script_in(about_policy))
     assert reports(completed(site.refresh()).warnings) == []
     assert as_application(site, IDS) == [([1, 2],)]
+
+
+def test_refresh_stops_only_for_access_that_the_previous_one_did_not_take(site):
+    grant = 'GRANT SELECT ON notes TO "Stg App"'
+    site.sql(GRANTED_TABLE.replace("ALL", "SELECT"))
+    site.edit(refresh_sql='REVOKE SELECT ON notes FROM "Stg App"')
+    stop_and_accept(site, "access-lost")
+
+    site.sql(grant)
+    assert completed(site.refresh()).risks is None
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        as_application(site, IDS)
+
+    site.edit(refresh_sql=grant)
+    assert "--accept access-gained" in site.refresh().error
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        as_application(site, IDS)
 
 
 def test_new_function_that_the_application_cannot_call_is_reported(site):

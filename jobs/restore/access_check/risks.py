@@ -1,0 +1,123 @@
+"""Decide which differences in access are risks.
+
+Only a target that has tables is in use. For any other, the differences are only reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from jobs.restore.access_check.compare import Change, Comparison
+from jobs.restore.access_check.model import Policy
+from jobs.restore.access_check.report import (
+    HIDDEN_ROWS,
+    NO_ROWS,
+    describe_changes,
+    describe_default,
+    is_requested,
+)
+from jobs.risks.found import FoundRisk
+from pgbr.logs import escape_controls
+from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.util.text import format_names, join_first
+
+GAINED, LOST, DIFFERS = "access-gained", "access-lost", "access-differs"
+MAX_DETAILS = 5
+
+
+@dataclass
+class _Evidence:
+    """What changes in one direction: a phrase for each change, and the logins and objects concerned."""
+
+    about_rows: str
+    details: list[str] = field(default_factory=list)
+    objects: set[str] = field(default_factory=set)
+
+    def add_changes(self, changes: list[Change]) -> None:
+        lines = describe_changes(changes, set(), self.about_rows)
+        self.details += [line.removeprefix("- ").removesuffix(".") for line in lines]
+        for change in changes:
+            self.objects.update(change.logins)
+
+    def add(self, what: str, objects: Iterable[object]) -> None:
+        if names := sorted(map(str, objects)):
+            self.details.append(f"{what} {format_names(names)}")
+            self.objects.update(names)
+
+    def as_risks(self, name: str, title: str) -> Iterator[FoundRisk]:
+        if self.details:
+            message = escape_controls(f"{title}: {join_first(self.details, MAX_DETAILS, '; ')}.")
+            yield FoundRisk(name, message, sorted(self.objects))
+
+
+def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
+    """Return the risks for the access that logins gain or lose to objects that the target has now."""
+    if not found.before.tables:
+        return []
+    gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
+    gained.add_changes([change for change in found.gains if _has_existed(change, found)])
+    lost.add_changes([change for change in found.losses if _has_existed(change, found)])
+    gained.add("another role runs", found.before.definers.intersection(found.misowned_definers()))
+    wider, narrower = _sort_policies(found)
+    gained.add("more rows may be visible, because these policies differ:", wider)
+    lost.add("fewer rows are visible, because these policies differ:", narrower)
+    if not found.is_refresh:  # A refresh copies the target's default privileges.
+        for default in found.gained_defaults():
+            evidence = gained if default.added else lost
+            evidence.details.append(f"by a new default, {describe_default(default)}")
+        for default in found.lost_defaults():
+            evidence = lost if default.added else gained
+            evidence.details.append(f"the default ends by which {describe_default(default)}")
+    return [
+        *gained.as_risks(GAINED, f'Logins gain access in "{database}"'),
+        *lost.as_risks(LOST, f'Logins lose access in "{database}"'),
+    ]
+
+
+def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[FoundRisk]:
+    """Return the risk for added objects to which logins have other access than the options ask for."""
+    if not found.before.tables:
+        return []
+    gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
+    if flags.restores_privileges and flags.wants_owners:
+        gained.add_changes([change for change in found.gains if not _has_existed(change, found)])
+    losses = []
+    for loss in found.losses:
+        if loss.logins & found.roles.logins and not (_has_existed(loss, found) or is_requested(loss, flags)):
+            losses.append(loss)
+    lost.add_changes(losses)
+    return [
+        *gained.as_risks(DIFFERS, f'Logins have too much access to the new objects in "{database}"'),
+        *lost.as_risks(DIFFERS, f'Logins lack access to the new objects in "{database}"'),
+    ]
+
+
+def as_damage(risks: list[FoundRisk]) -> list[FoundRisk]:
+    """Return one risk for differences that the job has caused and cannot prevent, or none."""
+    if not risks:
+        return []
+    objects = sorted({name for risk in risks for name in risk.objects})
+    return [FoundRisk(DIFFERS, " ".join(risk.message for risk in risks), objects)]
+
+
+def _has_existed(change: Change, found: Comparison) -> bool:
+    if column := change.right.column:
+        return any(column in found.before.columns.get(name, ()) for name in change.names)
+    return any(name in found.before.objects for name in change.names)
+
+
+def _sort_policies(found: Comparison) -> tuple[list[Policy], list[Policy]]:
+    """Return the differing policies that may show more rows, and those that show fewer.
+
+    A table whose row security is turned on or off is among the comparison's gains and losses.
+    """
+    wider: list[Policy] = []
+    narrower: list[Policy] = []
+    for policy in found.replaced_policies():
+        if found.keeps_row_security(policy.table):
+            is_dropped = policy.name not in found.after.policies.get(policy.table, {})
+            (narrower if is_dropped and policy.is_permissive else wider).append(policy)
+    for policy in found.returning_policies():
+        (wider if policy.is_permissive else narrower).append(policy)
+    return wider, narrower

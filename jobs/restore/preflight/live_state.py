@@ -1,0 +1,51 @@
+"""The risks for what the target has now and no restore brings back: unsaved rows, and replication."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from jobs.risks.found import FoundRisk
+from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.introspect.live_tables import has_rows, list_tables
+from pgbr.postgres.introspect.target import TargetFacts
+from pgbr.util.text import format_names
+
+ROWS_MISSING, REPLICATION_STOPS = "rows-missing", "replication-stops"
+
+
+def missing_rows_risks(inside: Session, database: str, incomplete: Collection[str]) -> Iterator[FoundRisk]:
+    """Yield a risk if the target has rows in a table that the restore replaces, and that the source lacks.
+
+    `incomplete` has these tables as "schema.table". One that cannot be read now may have rows, and counts.
+    """
+    if not incomplete:
+        return
+    tables = [table for key, table in list_tables(inside).items() if qualified_name(key) in incomplete]
+    found = has_rows(inside, tables)
+    if names := sorted(qualified_name(table.key) for table in tables if found.get(table.key) is not False):
+        message = (
+            f'These tables of "{database}" lose rows that the source could not save: {format_names(names)}. '
+            "The WAL and a standby have no rows of unlogged tables, and row security hides rows from a dump."
+        )
+        yield FoundRisk(ROWS_MISSING, message, names)
+
+
+def replication_risks(facts: TargetFacts, *, via_swap: bool) -> Iterator[FoundRisk]:
+    """Yield a risk if the target's replication ends when it is swapped, or when its tables are recreated."""
+    subscriptions = sorted(facts.subscriptions)
+    slots = sorted(facts.replication_slots) if via_swap else []
+    sentences = []
+    if subscriptions:
+        cause = "keep writing to the previous database" if via_swap else "ignore recreated tables"
+        sentences.append(
+            f'Replication into "{facts.name}" stops, because its subscriptions {cause}: '
+            f"{format_names(subscriptions)}."
+        )
+    if slots:
+        sentences.append(
+            f'Replication from "{facts.name}" stops, because the previous database keeps its slots, which '
+            f"retain WAL until you drop them: {format_names(slots)}."
+        )
+    if sentences:
+        yield FoundRisk(REPLICATION_STOPS, " ".join(sentences), [*subscriptions, *slots])

@@ -1,0 +1,45 @@
+"""Stop an Undo or Redo of a swap that would change access or end replication, unless that is accepted."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from jobs.errors import Conflict
+from jobs.kinds import REFRESH
+from jobs.restore.access_check.swapped import SwappedAccess
+from jobs.restore.preflight.live_state import replication_risks
+from jobs.restore.target_server.lock import TargetLock
+from jobs.restore.undo_state import TargetJob, UndoAction, restore_options
+from jobs.risks.found import FoundRisk
+from jobs.runtime.summaries import warnings_of
+from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.introspect.target import inspect_target
+from pgbr.postgres.restore.flags import RestoreFlags
+
+
+class SwapStopped(Conflict):
+    """An Undo or Redo has `risks`, and the user has not accepted all of them."""
+
+    def __init__(self, risks: list[FoundRisk], accepted: Sequence[str]) -> None:
+        texts = [risk.text for risk in risks if risk.name not in accepted]
+        super().__init__(" ".join([*texts, "Nothing was changed."]))
+        self.risks = risks
+
+
+def require_accepted(lock: TargetLock, row: TargetJob, action: UndoAction, accepted: Sequence[str]) -> None:
+    """Raise `SwapStopped` for the risks of swapping a job's databases again.
+
+    Reversing or repeating what the job itself did to logins' access is the purpose, and no risk.
+    """
+    risks = list(replication_risks(inspect_target(lock.any_session, None, lock.name), via_swap=True))
+    # Undo must work even if a database accepts no connections, as the one that a refresh keeps.
+    with suppress(PgToolsError):
+        flags = RestoreFlags() if row.mode == REFRESH else RestoreFlags.from_dict(restore_options(row))
+        access = SwappedAccess(lock, row.kept_name or "", flags)
+        if not access.is_reported(warnings_of(row), is_undo=action == "undo"):
+            remedy = "Make the privileges and policies of both databases the same first."
+            risks += [replace(risk, remedy=remedy) for risk in access.risks()]
+    if any(risk.name not in accepted for risk in risks):
+        raise SwapStopped(risks, accepted)

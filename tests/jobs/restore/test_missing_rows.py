@@ -1,0 +1,44 @@
+"""A job stops before a standby's dump empties the target's unlogged tables."""
+
+import pytest
+
+from tests.jobs.backup.standbys import DATABASE, replicated
+from tests.jobs.restore.cli import Target
+from tests.jobs.restore.cli import call as call
+from tests.jobs.restore.cli import cli as cli
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+SHOP = "CREATE TABLE orders AS SELECT 1 AS id; CREATE UNLOGGED TABLE carts AS SELECT 2 AS id"
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with replicated(SHOP) as running:
+        yield running
+
+
+@pytest.fixture
+def standby(cli, pair):
+    return Target(pair.standby, DATABASE, cli.restores.backups.register(pair.url, "standby"))
+
+
+@pytest.mark.parametrize(
+    "options", [["--mode=replace"], ["--mode=existing", "--clean"]], ids=["replace", "clean"]
+)
+@pytest.mark.parametrize("job", ["restore", "migration"])
+def test_job_stops_until_the_loss_is_accepted(cli, standby, job, options):
+    source, target = cli.backup(standby) if job == "restore" else standby, cli.target(SHOP)
+
+    assert "--accept rows-missing" in cli.refused(source, target, *options)
+    assert target.rows()["public.carts"] == ["(2)"]
+
+    cli.succeeds(source, target, *options, "--accept=rows-missing")
+    assert target.rows() == {"public.orders": ["(1)"], "public.carts": []}
+    assert cli.run(source, target, *options).risks is None
+
+
+def test_table_restore_keeps_the_rows_and_needs_no_acceptance(cli, standby):
+    target = cli.target(f"{SHOP}; DELETE FROM orders")
+    assert cli.run(cli.backup(standby), target, "--mode=existing", "--table=*").risks is None
+    assert target.rows() == {"public.orders": ["(1)"], "public.carts": ["(2)"]}
