@@ -12,6 +12,8 @@ import psycopg
 from jobs.databases.metadata_database import is_own_database
 from jobs.models import RestoreJob
 from jobs.queue.job import Job
+from jobs.restore.access_check.check import DID_NOT_FINISH
+from jobs.restore.access_check.risks import GAINED, LOST
 from jobs.restore.access_check.swapped import SwappedAccess
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.extensions.timescaledb import start_workers
@@ -26,7 +28,7 @@ from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.steps_left import record_steps_left
 from jobs.restore.suspect_backup import check_suspect_backup
 from jobs.restore.target_server import create, private
-from jobs.restore.target_server.destination import DestinationSpec, promote, save_history
+from jobs.restore.target_server.destination import DestinationSpec, SwapOutcomeUnknown, promote, save_history
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.sequence_handover import SequenceHandover
@@ -34,6 +36,7 @@ from jobs.restore.target_server.settings import apply_settings
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.risks.risk import Effect
 from jobs.runtime.control import JobControl
+from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed, Outcome
 from jobs.runtime.summaries import warnings_of
 from pgbr.postgres.client.errors import PgToolsError
@@ -69,6 +72,11 @@ def swap_held(job: Job, request: RestoreRequest, lock: TargetLock, control: JobC
             private.allow_connections(lock.maintenance_session, name, allowed=True)
             warnings = _decide(job, request, holder, name, spec, lock, control)
         columns = promote(lock, job, spec, control, name)
+    except SwapOutcomeUnknown:
+        raise
+    except JobFailed as failure:
+        failure.args = (f"{failure} {held.note}",)
+        raise
     finally:
         with suppress(psycopg.Error, PgToolsError, JobFailed):  # After the swap, no database has this name.
             close_database(lock, name)
@@ -111,13 +119,20 @@ def _decide(
     """Raise `RiskStop`, or save and return the warnings of a job that swaps the database `name` in."""
     # The target's settings and grants may have changed since they were copied.
     differences = apply_settings(lock, spec.settings, "replace", name)
-    access = SwappedAccess(lock, name, request.flags)
-    control.risks.add(*access.risks())
+    try:
+        access = SwappedAccess(lock, name, request.flags)
+    except PgToolsError as error:  # What the stopped job found must then be accepted.
+        about_access = [f"{DID_NOT_FINISH} {first_line(error)}"]
+        earlier = [risk for risk in holder.found_risks if risk.name in (GAINED, LOST)]
+        control.risks.add(*(replace(risk, accepted=False) for risk in earlier))
+    else:
+        about_access = access.warnings()
+        control.risks.add(*access.risks())
     for risk in holder.found_risks:
         if risk.effect == Effect.UNFINISHED:  # It concerns the loaded database, which has not changed.
             control.risks.add(replace(risk, accepted=False))
     reissued = decide_swap(lock, spec, name, control)
-    warnings = list(dict.fromkeys([*access.warnings(), *warnings_of(holder), *differences]))
+    warnings = list(dict.fromkeys([*about_access, *warnings_of(holder), *differences]))
     columns: dict[str, Any] = {
         "log": f"This job swapped in the database that job {holder.pk} had loaded.",
         "failed_statements": holder.failed_statements,

@@ -29,6 +29,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.saved_roles import SavedRoles, parse_roles
 from pgbr.storage.base import StoreError
 
+DID_NOT_FINISH = f"{ACCESS_PREFIX}it did not finish, so test the application's login."
 ONLY_TARGET_LOGINS = (
     f"{ACCESS_PREFIX}it covers only this server's logins, because the source's are unreadable."
 )
@@ -84,7 +85,7 @@ class AccessCheck:
         if not self._error:
             with self._recording_errors():
                 return self._compare(restored)
-        return [f"{ACCESS_PREFIX}it did not finish, so test the application's login. {self._error}"]
+        return [f"{DID_NOT_FINISH} {self._error}"]
 
     def _compare(self, restored: str) -> list[str]:
         lock, flags = self._loader.lock, self._loader.flags

@@ -15,10 +15,12 @@ from jobs.history.rerun import rerun_job
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import Database, RestoreJob
 from jobs.restore import apply, held_swap
+from jobs.restore.access_check import swapped
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.target_server import destination
 from jobs.undo.operations import undo
 from jobs.undo.reconcile import reconcile_finished_jobs
+from pgbr.postgres.client.errors import QueryFailed
 from tests import servers
 from tests.dashboard.api.conftest import client_for
 from tests.jobs.restore.cli import call as call
@@ -104,10 +106,22 @@ def test_accepting_decides_every_risk_again(cli, shop, stopped):
 
     assert (again.status, risks_of(again)) == ("failed", {"access-lost": True, "access-gained": False})
     assert not can_read(shop, "web")
+    assert stopped.held_name in again.error
     with pytest.raises(psycopg.OperationalError, match="not currently accepting connections"):
         number(shop.server, stopped.held_name, ORDERS)
     completed(accept(cli, again, "access-lost", "access-gained"))
     assert oid_of(shop, shop.name) == loaded
+
+
+def test_earlier_risks_count_if_access_cannot_be_read_again(cli, shop, stopped, monkeypatch):
+    def fail(_session):
+        raise QueryFailed("A table is locked.")
+
+    monkeypatch.setattr(swapped, "read_access", fail)
+    assert "--accept access-lost" in accept(cli, stopped).error
+    assert number(shop.server, shop.name, ORDERS) == 1
+    completed(accept(cli, stopped, "access-lost"))
+    assert number(shop.server, shop.name, ORDERS) == 0
 
 
 def test_target_that_is_protected_meanwhile_is_not_swapped(cli, shop, stopped):
