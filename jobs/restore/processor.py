@@ -235,6 +235,7 @@ def _restore_in_place(job: Job, prepared: PreparedRestore, tables: TablePlan, ar
     access.before_load()
     columns = dict(restore_tables(job, tables, archive, loader).columns)
     access.after_load(loader.lock.name)
+    access.limit_to(tables.replaced)
     columns["warnings"] = [*access.compare(loader.lock.name), *columns["warnings"]]
     return Outcome(columns)
 

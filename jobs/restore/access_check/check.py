@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
@@ -24,6 +24,7 @@ from jobs.runtime.interface import JobFailed
 from jobs.runtime.summaries import ACCESS_PREFIX
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.database_settings import read_settings
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.toc import major_of
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.saved_roles import SavedRoles, parse_roles
@@ -77,6 +78,16 @@ class AccessCheck:
             self._read_target()
         with self._recording_errors():
             self._after = self._read(restored)
+
+    def limit_to(self, replaced: Collection[RelationKey]) -> None:
+        """Leave out the target's tables that a table restore does not replace.
+
+        They only get back the policies that were dropped together with a restored table.
+        """
+        for name in self._before.tables & self._after.tables:
+            if (name.schema, name.item) not in replaced:
+                self._before.objects[name] = self._after.objects[name]
+                self._before.policies[name] = self._after.policies.get(name, {})
 
     def compare(self, restored: str) -> list[str]:
         """Record the job's risks, and return the warnings for a job that continues."""

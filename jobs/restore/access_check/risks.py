@@ -6,7 +6,7 @@ Only a target that has tables is in use. For any other, the differences are only
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from jobs.restore.access_check.compare import Change, Comparison
 from jobs.restore.access_check.model import Policy
@@ -24,6 +24,7 @@ from pgbr.util.text import format_names, join_first
 
 GAINED, LOST, DIFFERS = "access-gained", "access-lost", "access-differs"
 MAX_DETAILS = 5
+IN_REFRESH = "To keep the current access, end the refresh SQL with the statements that set it."
 
 
 @dataclass
@@ -69,10 +70,11 @@ def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
         for default in found.lost_defaults():
             evidence = lost if default.added else gained
             evidence.details.append(f"the default ends by which {describe_default(default)}")
-    return [
+    risks = [
         *gained.as_risks(GAINED, f'Logins gain access in "{database}"'),
         *lost.as_risks(LOST, f'Logins lose access in "{database}"'),
     ]
+    return [replace(risk, remedy=IN_REFRESH) for risk in risks] if found.is_refresh else risks
 
 
 def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[FoundRisk]:

@@ -197,3 +197,13 @@ def test_refused_setting_leaves_the_job_unfinished(cli):
     assert number(source.server, name, "SHOW log_statement") == "none"
     row = cli.run(backup, source, "--as", cli.new_name(source), "--accept=steps-left")
     assert (row.status, row.needs_attention) == ("completed", False)
+
+
+def test_policy_that_was_dropped_with_a_table_returns_without_a_risk(cli, shop):
+    shop.execute('ALTER POLICY "All" ON notes USING (NOT EXISTS (SELECT FROM orders))')
+    backup = cli.backup(shop)
+    shop.execute("DROP TABLE orders CASCADE")
+
+    assert cli.run(backup, shop, "--table=orders").risks is None
+
+    assert run(shop.server, "TABLE notes", shop.name, "web") == [1]

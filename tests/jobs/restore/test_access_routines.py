@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from jobs.restore import role_sources
+from jobs.restore import processor, role_sources
 from jobs.restore.access_check import check
 from jobs.runtime.interface import JobFailed
 from tests import servers
@@ -85,6 +85,7 @@ def test_unreadable_saved_roles_are_mentioned(cli, shop, monkeypatch):
         raise JobFailed("The file is corrupt.")
 
     backup = cli.backup(shop)
+    monkeypatch.setattr(processor, "is_source_server", lambda *_: False)
     for module in (check, role_sources):
         monkeypatch.setattr(module, "parse_roles", fail)
     (report,) = reports(cli.succeeds(backup, shop, "--mode=replace"))

@@ -97,7 +97,7 @@ def test_migration_can_replace_the_database_named_postgres(
 ) -> None:
     source = server.create_database("source")
     server.execute(sql.SQL("CREATE TABLE t AS SELECT 1 AS n; GRANT SELECT ON t TO app"), "source")
-    server.execute(sql.SQL("CREATE TABLE t AS SELECT 2 AS n"))
+    server.execute(sql.SQL("CREATE TABLE t AS SELECT 2 AS n; GRANT SELECT ON t TO app"))
     completed(restores.migrate(MigrationOrder(source, server.superuser_url(), "replace", "postgres")))
     assert number(server, "postgres", VALUE) == 1
 

@@ -180,7 +180,7 @@ def test_an_existing_owner_is_not_joined_and_the_advice_keeps_it(cli, cloud, maj
     assert value(target, "SELECT pg_has_role('admin', 'web', 'MEMBER')") == bool(option)
     [statement] = re.findall(r'The owner "web" is not kept.* web, worker.* run: (.*;)', said)
     target.execute(statement)
-    cli.succeeds(backup, target, MANAGED, "--mode=replace")
+    cli.succeeds(backup, target, MANAGED, "--mode=replace", "--accept=access-gained,access-lost")
     run_as("web", target, WORK)
 
 

@@ -35,7 +35,7 @@ def test_job_stops_until_the_loss_is_accepted(cli, standby, job, options):
 
     cli.succeeds(source, target, *options, "--accept=rows-missing")
     assert target.rows() == {"public.orders": ["(1)"], "public.carts": []}
-    assert cli.run(source, target, *options).risks is None
+    cli.succeeds(source, target, *options)
 
 
 def test_table_restore_keeps_the_rows_and_needs_no_acceptance(cli, standby):

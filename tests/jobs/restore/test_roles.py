@@ -192,13 +192,16 @@ def test_missing_logins_are_named_and_existing_roles_are_not_altered(
     before, dump = run(empty, state), dump_of(cli, source, "shop", kind)
 
     warnings = " ".join(cli.succeeds(dump, cli.target(None, empty, SUPERUSER)))
-    for words in ("Logins: bi, tuned, web.", "migrator in shop_owner", "--missing-roles create"):
+    for words in ("Logins: bi, tuned, web.", "--missing-roles create"):
         assert words in warnings
     assert "web" not in role_names(empty)
 
     target = cli.target(None, empty, SUPERUSER)
-    cli.succeeds(dump, target, CREATE)
+    warnings = " ".join(cli.succeeds(dump, target, CREATE))
     run(empty, QUERIES["web"], target.name, "web")
+    assert run(empty, "SELECT pg_has_role('migrator', 'shop_owner', 'MEMBER')") == [False]
+    assert 'GRANT "shop_owner" TO "migrator";' in warnings
+    run(empty, "GRANT shop_owner TO migrator")
     run(empty, f"SET ROLE migrator; {QUERIES['migrator']}", target.name)
     assert run(empty, state) == before
     assert findings_text(cli.check(dump, cli.target(None, empty, SUPERUSER)), "warn") == ""

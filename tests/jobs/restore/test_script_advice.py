@@ -59,5 +59,5 @@ def test_empty_copy_into_a_table_of_a_skipped_extension(cli: Cli) -> None:
     continue_in_a_new_database(cli, script, target, error, "--skip-superuser-objects")
     assert "remove this COPY" in error
     script.write_text(script.read_text().replace(copy, ""))
-    cli.succeeds(script, target, "--skip-superuser-objects")
+    cli.succeeds(script, target, "--skip-superuser-objects", "--accept=access-lost")
     assert target.rows() == {"public.names": ["(Ada)"]}

@@ -132,7 +132,7 @@ def test_roles_whose_grants_the_file_lacks_are_named_beforehand(cli: Cli, kind: 
     assert findings_text(cli.check(cli.dump(target, f"--format={kind}"), target), "warn") == ""
     dump = cli.dump(target, f"--format={kind}", "-x")
     assert "lose their access: app" in findings_text(cli.check(dump, target), "warn")
-    cli.succeeds(dump, target)
+    cli.succeeds(dump, target, "--accept=access-lost")
     for statement in re.findall(r"GRANT .*;", "\n".join(RestoreJob.objects.get().warnings)):
         target.execute(statement)
     target.execute(f"SET ROLE {APP}; TABLE pages")

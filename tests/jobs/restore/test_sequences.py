@@ -181,7 +181,9 @@ def test_each_sequence_ends_at_the_further_position_or_is_named(cli):
     )
 
     assert "Cycling: public.ring." in findings_text(cli.check(backup, target, ADVANCE), "warn")
-    row = completed(cli.run(backup, target, ADVANCE))
+    assert "--accept ids-reissued" in cli.fails(backup, target, ADVANCE, "--accept=access-gained")
+    assert ask(target, "SELECT last_value FROM small") == 20
+    row = completed(cli.run(backup, target, ADVANCE, "--accept=access-gained,ids-reissued"))
 
     expected = {"down": -9, "restarted": 51, "moved": 500, "cached": 21}
     expected |= dict.fromkeys(["ring", "small", "old", "turned", "hidden", "narrow"], 1)

@@ -3,14 +3,14 @@
 import psycopg
 import pytest
 
-from jobs.history.rerun import rerun_job
 from jobs.restore.refresh.access import TargetAccess
 from jobs.restore.refresh.policies import TargetPolicies
-from tests.jobs.restore.conftest import completed, stray
+from tests.jobs.restore.conftest import completed
 from tests.jobs.restore.test_access_check import named, reports, script_in
 from tests.schedules.refresh.test_own_roles import (
     IDS,
     OWN_TABLE,
+    accept_stopped,
     as_application,
     refresh_without_role,
     warning,
@@ -24,16 +24,6 @@ GRANTED_TABLE = 'CREATE TABLE notes (id int); GRANT ALL ON notes TO "Stg App";'
 POLICY = "ALTER TABLE notes ENABLE ROW LEVEL SECURITY; CREATE POLICY mine ON notes TO {} USING (id < 3)"
 NEW_LEAD = "INSERT INTO crm.leads DEFAULT VALUES"
 with_each_staging = pytest.mark.parametrize("staging", [GRANTED_TABLE, OWN_TABLE], ids=["grantee", "owner"])
-
-
-def stop_and_accept(site, risk):
-    """Run a refresh that stops and holds nothing, and return its re-run, which accepts the risk."""
-    stopped = site.refresh()
-    assert f"--accept {risk}" in stopped.error
-    assert stray(site.server) == set()
-    names = [found.name for found in stopped.found_risks]
-    job_id = rerun_job(stopped.pk, by=stopped.user, confirmed=True, accept=names)
-    return completed(site.restores.finish(job_id))
 
 
 def follow_advice(site, job):
@@ -62,7 +52,7 @@ def test_policy_that_names_the_sources_role_is_reported(site, monkeypatch):
     monkeypatch.setattr(TargetPolicies, "choose_roles", lambda _self, policy: policy.roles)
     site.sql(POLICY.format("prod"), "shop")
     site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
-    job = stop_and_accept(site, "access-lost")
+    job = accept_stopped(site, site.refresh(), "access-lost")
     assert as_application(site, IDS) == [(None,)]
     follow_advice(site, job)
     assert as_application(site, IDS) == [([1, 2],)]
@@ -72,7 +62,7 @@ def test_policy_that_names_the_sources_role_is_reported(site, monkeypatch):
 def test_policy_that_a_refresh_widens_or_drops_is_reported_and_can_be_kept(site, production):
     site.sql(production, "shop")
     site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
-    found = reports(stop_and_accept(site, "access-gained").warnings)
+    found = reports(accept_stopped(site, site.refresh(), "access-gained").warnings)
     assert as_application(site, IDS) == [([1, 2, 3, 4],)]
     (about_policy,) = (report for report in found if "mine ON public.notes" in report)
     for report in found:
@@ -88,7 +78,7 @@ def test_refresh_stops_only_for_access_that_the_previous_one_did_not_take(site):
     grant = 'GRANT SELECT ON notes TO "Stg App"'
     site.sql(GRANTED_TABLE.replace("ALL", "SELECT"))
     site.edit(refresh_sql='REVOKE SELECT ON notes FROM "Stg App"')
-    stop_and_accept(site, "access-lost")
+    accept_stopped(site, site.refresh(), "access-lost")
 
     site.sql(grant)
     assert completed(site.refresh()).risks is None

@@ -8,12 +8,13 @@ from typing import Any
 import psycopg
 import pytest
 
+from jobs.history.rerun import rerun_job
 from jobs.models import RestoreJob
 from jobs.undo import operations
 from schedules import services
 from schedules.spec import Plan
 from tests import servers
-from tests.jobs.restore.conftest import Restores, completed
+from tests.jobs.restore.conftest import Restores, completed, stray
 from tests.schedules.conftest import RARELY
 from tests.schedules.refresh.conftest import Site, query
 
@@ -67,6 +68,15 @@ def as_application(site: Site, text: str) -> list[Any]:
     return query(psycopg.conninfo.make_conninfo(url, user="Stg App", password="pw"), text)
 
 
+def accept_stopped(site: Site, stopped: RestoreJob, risk: str) -> RestoreJob:
+    """Return the re-run of a refresh that `risk` has stopped, and that must hold no database."""
+    assert f"--accept {risk}" in (stopped.error or "")
+    assert stray(site.server) == set()
+    names = [found.name for found in stopped.found_risks]
+    job_id = rerun_job(stopped.pk, by=stopped.user, confirmed=True, accept=names)
+    return completed(site.restores.finish(job_id))
+
+
 def warning(job: RestoreJob, words: str) -> str:
     found = [text for text in completed(job).warnings if words in text]
     assert len(found) == 1, job.warnings
@@ -114,7 +124,7 @@ def test_an_ambiguous_owner_is_not_guessed_and_its_function_is_named(site: Site)
 def test_an_owner_that_cannot_be_assigned_keeps_its_privileges_and_is_named(site: Site) -> None:
     site.sql(OWN_TABLE)
     drop_superuser(site)
-    job = completed(site.refresh())
+    job = accept_stopped(site, site.refresh(), "access-lost")
     as_application(site, "INSERT INTO crm.leads DEFAULT VALUES; DELETE FROM notes")
     assert "public.notes" in warning(job, 'cannot assign objects to "Stg App"')
     assert "public.who(" in warning(job, 'run as "app"')
@@ -136,10 +146,11 @@ def test_foreign_keys_work_in_a_new_schema_of_another_owner(site: Site) -> None:
     assert as_application(site, "TABLE extra.tree") == [(1, 1)]
 
 
-def refresh_without_role(site: Site) -> RestoreJob:
+def refresh_without_role(site: Site, risk: str = "") -> RestoreJob:
     job_id = site.enqueue()
     site.sql('ALTER ROLE "Prod, TO ""x""" RENAME TO hidden')
-    job = completed(site.restores.finish(job_id))
+    job = site.restores.finish(job_id)
+    job = accept_stopped(site, job, risk) if risk else completed(job)
     site.sql('ALTER ROLE hidden RENAME TO "Prod, TO ""x"""')
     return job
 
@@ -169,7 +180,7 @@ def test_policies_get_the_targets_roles(site: Site, refresh: Any) -> None:
 def test_policies_of_a_missing_role_open_nothing_and_are_named_until_they_are_created(site: Site) -> None:
     site.sql(POLICIES, "shop")
     site.sql(READER)
-    text = warning(refresh_without_role(site), "were not created")
+    text = warning(refresh_without_role(site, "access-lost"), "were not created")
     assert "narrow" in text
     assert "read TO é" in text
     assert as_application(site, IDS) == [(None,)]

@@ -10,7 +10,7 @@ from jobs.history.rerun import rerun_job
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob
 from jobs.restore.check import check_restore
-from jobs.restore.enqueue import RestoreOrder
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from schedules import services
 from schedules.refresh.enqueue import enqueue_due_refreshes
 from schedules.spec import plan_of
@@ -98,7 +98,8 @@ def test_its_own_backup_can_be_restored(site: Site) -> None:
 def test_a_target_without_scrub_sql_takes_any_backup(site: Site, production) -> None:
     site.edit(refresh_sql="")
     superuser = site.register("staging", servers.SUPERUSER)
+    order = RestoreOrder(superuser, "replace", "staging", OPTIONS, production, accept=["access-lost"])
 
-    completed(site.restores.take(superuser, production, "replace", "staging", OPTIONS))
+    completed(site.restores.finish(enqueue_restore(order, by=superuser.user)))
 
     assert ("secret1",) in site.sql(EMAILS)

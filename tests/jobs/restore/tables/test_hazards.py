@@ -147,9 +147,11 @@ def test_slots_are_named_while_they_are_on_the_previous_database(publisher, make
     live.run("SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')", SUPERUSER)
     live.run(f"ALTER ROLE {APP} CREATEDB", SUPERUSER)
     if job == "restore":
-        row = completed(live.restores.take(live.database, live.backup, "replace", live.name))
+        row = live.restore("--mode=replace", "--accept=replication-stops")
     else:
-        order = MigrationOrder(make_live().database, live.database, "replace", live.name)
+        order = MigrationOrder(
+            make_live().database, live.database, "replace", live.name, accept=["replication-stops"]
+        )
         row = completed(live.restores.migrate(order))
     assert f'"{row.kept_name}" still has replication slots' in status(live)
 
@@ -157,7 +159,7 @@ def test_slots_are_named_while_they_are_on_the_previous_database(publisher, make
     assert "consumer" not in live.command("status").out
     assert "consumer" not in status(live)
 
-    live.undo(row, "--redo")
+    live.undo(row, "--redo", "--accept=replication-stops")
     live.run(re.search(r"SELECT pg_drop\S+;", status(live))[0], SUPERUSER)
     assert live.ask("SELECT slot_name FROM pg_replication_slots") == []
     assert "consumer" not in status(live)
