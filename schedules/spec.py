@@ -113,12 +113,6 @@ class Plan:
         "Fail a refresh if tables or columns are newer than its SQL, instead of copying them unscrubbed.",
         group="refresh",
     )
-    accept: Sequence[str] = setting(
-        (),
-        "Accepted risks",
-        "The risks that do not stop a refresh. `unencrypted` is not stored, and accepts a storage that ends "
-        "the backups' encryption.",
-    )
     give_way: bool | Unset = setting(
         True,
         "Give way to the application",
@@ -126,6 +120,12 @@ class Plan:
         "needs re-runs.",
         group="runs",
         situational=True,
+    )
+    accept: Sequence[str] = setting(
+        (),
+        "Accepted risks",
+        "The risks that do not stop a refresh. `unencrypted` is not stored, and accepts a storage that ends "
+        "the backups' encryption.",
     )
 
 

@@ -37,7 +37,7 @@ class BackupRequest(RequestBody):
 
 class JobsQuery(PageQuery):
     queue: JobQueue | None = None
-    status: JobStatus | Literal["unfinished"] | None = None
+    status: Literal[JobStatus, "unfinished"] | None = None
     database: str | None = Field(None, description="The database's name in pgbr.")
 
 

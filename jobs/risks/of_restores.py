@@ -14,6 +14,7 @@ ROWS: tuple[Risk, ...] = (
         "A login would get access that it lacks in the target now, such as a revoked privilege or rows that "
         "a newer policy hides.",
         KEEP_ACCESS,
+        stops_refreshes=True,
     ),
     Risk(
         "access-lost",
@@ -21,6 +22,7 @@ ROWS: tuple[Risk, ...] = (
         "A login would lose access that it has in the target now, such as a privilege that is newer than the "
         "backup.",
         KEEP_ACCESS,
+        stops_refreshes=True,
     ),
     Risk(
         "dropped-role",
@@ -34,6 +36,7 @@ ROWS: tuple[Risk, ...] = (
         "The target has rows that the source could not save, such as those of an unlogged table in a "
         "recovery or in a standby's dump.",
         "Restore only the other tables (`--table`), or copy these rows elsewhere first.",
+        stops_refreshes=True,
     ),
     Risk(
         "replication-stops",
@@ -41,6 +44,7 @@ ROWS: tuple[Risk, ...] = (
         "The target has an enabled subscription or a logical replication slot, which would no longer serve "
         "the restored tables.",
         "Drop the subscriptions and slots first, and create them again afterwards.",
+        stops_refreshes=True,
     ),
     Risk(
         "ids-reissued",

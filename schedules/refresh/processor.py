@@ -34,7 +34,6 @@ from jobs.restore.target_server.same_database import is_same_database
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
-from jobs.runtime.risk_log import RiskLog, RiskStop
 from jobs.undo import operations
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
@@ -105,13 +104,12 @@ class RefreshProcessor:
             # Dropping the older copies needs the target's lock, so the restore releases it first.
             with restore_job(job, request, control, get_source, adapt) as outcome:
                 columns = dict(outcome.columns)
-        except RiskStop as stop:
-            stop.args = (f"{stop} {_lasting_acceptance(refresh.schedule, control.risks)}",)
-            raise
         except JobFailed as failure:
             failure.args = (str(failure).replace(BLOCKED_ADVICE, NEEDS_EXTENSION),)
-            if options_named(str(failure)):
+            if any(option.name != "accept" for option in options_named(str(failure))):
                 failure.args = (f"{failure} {NO_OPTIONS}",)
+            if stopping := [risk.name for risk in control.risks.found.values() if risk.stops]:
+                failure.args = (f"{failure} {_lasting_acceptance(refresh.schedule, stopping)}",)
             raise
         columns["warnings"] = [*columns["warnings"], *_drop_older_copies(request.row, control)]
         yield replace(outcome, columns=columns)
@@ -139,9 +137,9 @@ def _load(job: Job) -> Refresh:
     return Refresh(request, source, schedule.refresh_address, script, schedule, risks)
 
 
-def _lasting_acceptance(schedule: Schedule, risks: RiskLog) -> str:
+def _lasting_acceptance(schedule: Schedule, stopping: list[str]) -> str:
     """Return a sentence with the command that makes a schedule accept the risks that stopped its refresh."""
-    names = sorted({*schedule.accept, *(risk.name for risk in risks.found.values() if risk.stops)})
+    names = sorted({*schedule.accept, *stopping})
     words = shlex.join([schedule.name, *(f"--accept={name}" for name in names)])
     return f"To accept that in every refresh, run `{command('schedule edit')} {words}`."
 

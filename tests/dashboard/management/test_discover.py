@@ -192,13 +192,13 @@ def test_a_database_that_was_added_twice_gets_one_schedule(call, nightly, is_fir
     assert scheduled == ("again" if is_first_a_target else f"main-{MARK}crm")
 
 
-def test_a_schedule_that_selects_objects_is_not_copied_and_exclusions_are_named(call, nightly):
+def test_a_copied_schedule_makes_full_backups_and_its_exclusions_are_named(call, nightly):
     add = ("discover", "main", "--add", f"{MARK}crm", "--schedule")
-    Schedule.objects.update(flags={"schemas": ["public"]})
-    assert "only schemas public" in call(*add, "nightly").err
     assert call(*add, "").code == 2
     assert (Database.objects.count(), Schedule.objects.count()) == (1, 1)
 
-    Schedule.objects.update(flags={"exclude_table_data": ["audit_log"]})
-    assert "without rows of audit_log" in call(*add, "nightly").err
+    Schedule.objects.update(flags={"schemas": ["public"], "exclude_table_data": ["audit_log"]})
+    said = call(*add, "nightly")
+    assert "without rows of audit_log" in said.err
+    assert "schemas" not in Schedule.objects.exclude(name="nightly").get().flags
     assert crons(f"main-{MARK}crm") == ["30 2 * * *"]

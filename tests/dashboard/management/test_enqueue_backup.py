@@ -24,8 +24,7 @@ def test_enqueue_backup_queues_a_job_and_prints_it_as_json(call: Call, shop: str
         "id", "queue", "status", "database", "size", "sha256", "storage_key", "error", "created_at",
         "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
         "kept_name", "undone_at", "recovery", "expired_at", "repair", "source_writes", "switched_at",
-        "unfinished", "risks",
-        "kind", "target_database", "scope", "selection", "omissions", "warnings",
+        "unfinished", "kind", "target_database", "scope", "selection", "omissions", "warnings", "risks",
     ]  # fmt: skip
     assert job.payload["flags"] == {"format": "directory", "jobs": 2}
     assert job.user == superuser

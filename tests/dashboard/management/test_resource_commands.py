@@ -376,14 +376,14 @@ def test_deleting_a_managed_object_needs_confirmation_and_keeps_backups(
     rows = model.objects.filter(name=NAMES[kind])
     rows.update(managed_by="pgbr.toml")
     edited = call(f"edit_{kind}", NAMES[kind], "--rename", NAMES[kind])
-    assert "pgbr.toml. Applying that file will overwrite" in edited.err
+    assert "pgbr.toml. Applying that file can overwrite" in edited.err
 
     refused = call(f"delete_{kind}", NAMES[kind])
     assert (refused.code, rows.exists(), f"It keeps {kept}" in refused.err) == (2, True, True)
     said = call(f"delete_{kind}", NAMES[kind], "--yes", "--json")
 
     assert (said.objects[0]["deleted"], rows.exists()) == (True, False)
-    assert "pgbr.toml. Applying that file will add it again" in said.err
+    assert "pgbr.toml. Applying that file can add it again" in said.err
     assert BackupCopy.objects.filter(state="good", backup__trashed_at=None).count() == 3
 
 

@@ -16,6 +16,7 @@ from django.db import transaction
 from jobs.access.secrets import encrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database, PitrServer, QueuedJob, Storage
+from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
 from tests import servers
 from tests.dashboard.management.targets import DDL
 from tests.dashboard.management.targets import dump as dump
@@ -84,7 +85,7 @@ CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
     "migration without confirmation": (migration(), UNCONFIRMED),
     "migration through the disk under a new name": (
         migration(target_name="copy", staged=True),
-        {"mode": "new", "flags": {"dump": {}, "restore": {}, "staged": True}},
+        {"mode": "new", "flags": {"dump": {}, "restore": {NEEDS_NEW_WORKER: True}, "staged": True}},
     ),
     "migration under a taken name without a mode": (
         migration(target_name=STAGING, confirm=STAGING),
@@ -98,7 +99,7 @@ CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
     "recovery without confirmation": (recovery(mode="replace"), UNCONFIRMED),
     "recovery of one table": (
         recovery(mode="existing", options={"tables": ["orders"]}, confirm=SHOP),
-        {"flags": {"tables": ["orders"]}},
+        {"flags": {"tables": ["orders"], NEEDS_NEW_WORKER: True}},
     ),
     "recovery from an earlier history": (
         recovery(at="$earlier", mode="new", target_name="copy"),
