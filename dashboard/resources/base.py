@@ -61,7 +61,7 @@ def fields_of(declared: Mapping[str, Setting]) -> dict[str, Any]:
     for name, setting in declared.items():
         low, high = setting.limits or (None, None)
         value_type: Any = Annotated[setting.value_type, Field(ge=low, le=high)]
-        default = [] if setting.default == () else setting.default
+        default: Any = [] if setting.default == () else setting.default
         field = Field(default, title=setting.label, description=setting.help)
         found[setting.key or name] = (value_type | None if setting.nullable else value_type, field)
     return found

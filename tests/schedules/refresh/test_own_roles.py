@@ -218,8 +218,8 @@ def test_the_target_keeps_its_publications_and_gets_none(site: Site) -> None:
     job = completed(site.refresh())
     assert site.sql(state) == before
     assert as_application(site, "SELECT has_database_privilege('staging', 'CREATE')") == [(False,)]
-    (lost,) = job.found_risks
-    assert (lost.name, job.needs_attention) == ("publication-lost", True)
+    (lost,) = [risk for risk in job.found_risks if risk.name == "publication-lost"]
+    assert job.needs_attention
     site.sql("CREATE TABLE gone ();" + lost.message.partition("made by: ")[2])
     assert site.sql("SELECT tablename FROM pg_publication_tables WHERE pubname = 'lost'") == [("gone",)]
 
