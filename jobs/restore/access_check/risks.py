@@ -82,7 +82,8 @@ def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[
     if not found.before.tables:
         return []
     gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
-    if flags.restores_privileges and flags.wants_owners:
+    # A refresh gives new objects to the target's own roles on purpose.
+    if flags.restores_privileges and flags.wants_owners and not found.is_refresh:
         gained.add_changes([change for change in found.gains if not _has_existed(change, found)])
     losses = []
     for loss in found.losses:
