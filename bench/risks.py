@@ -98,7 +98,7 @@ def run_round(site: Installation, backup: BackupJob) -> tuple[float, float, floa
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.risks", description=__doc__)
-    parser.add_argument("--size", type=int, default=1000, help="MB without indexes; default: %(default)s")
+    parser.add_argument("--size", type=int, default=1500, help="MB; default: %(default)s")
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
     add_json_option(parser)
     given = parser.parse_args()

@@ -69,7 +69,7 @@ def test_changing_restore_options_after_the_checks_runs_the_checks_again(shop: S
     page = page_of(shop.client, shop.restore, form.sent("go", word=shop.name, no_owner="on"))
     assert "the checks ran again" in page
     assert shop.jobs() == []
-    shop.client.post(shop.restore, Form(page).sent("go", word=shop.name))
+    shop.client.post(shop.restore, Form(page).sent("go", word=shop.name, accept="access-lost"))
     assert [job.payload["flags"] for job in shop.jobs()] == [
         {"no_owner": True, "advance_sequences": True, NEEDS_NEW_WORKER: True}
     ]
