@@ -183,6 +183,7 @@ class JobRepair(RepairSelection):
     trust_keys: bool = False
     keep_bookkeeping: bool = False
     allow_overlaps: bool = False
+    allow_duplicates: bool = False
     skip_conflicts: bool
     keep_tables: list[str]
     keep_columns: list[str]

@@ -59,7 +59,7 @@ class KeyEvidence:
         self._folder = folder
         self._control = control
         self._start = _start_of(order)
-        self._warnings: list[str] = []
+        self._unchecked: list[str] = []
         self._ahead: list[ReissuedKeys] = []
         self.log = SequenceLog(is_backup=self._start.start.backup is not None)
         target = _identify(lock.require_target_session())
@@ -127,10 +127,10 @@ class KeyEvidence:
                 elif reissued:
                     found[table] = reissued
                 elif table.key in self.history.truncated:
-                    self._warnings.append(EMPTIED.format(qualified_name(table.key)))
+                    self._unchecked.append(EMPTIED.format(qualified_name(table.key)))
         if found:
             self._add_with_digests(changes, found, on_replay)
-        changes.warnings.extend(text for text in self._warnings if text not in changes.warnings)
+        changes.unchecked.extend(text for text in self._unchecked if text not in changes.unchecked)
         changes.save()
         return bool(found)
 
@@ -188,16 +188,19 @@ class KeyEvidence:
             read = reader.since(origin, map_columns=()).changes
         except (JobFailed, ServiceError) as error:
             self._lock.check()
-            self._warnings.append(
-                f"Keys of {names} may have been issued again. Each of those counts as another row's, because "
-                f"the earlier rows could not be read. {error}"
+            doubted = [keys for keys in found.values() if not keys.needs_difference]
+            effect = "Each of those counts as another row's" if doubted else "pgbr could not find out"
+            self._unchecked.append(
+                f"Keys of {names} may have been issued again. {effect}, because the earlier rows could not "
+                f"be read. {error}"
             )
-            changes.reissued.extend(found.values())
+            changes.reissued.extend(doubted)
             return
         for reissued in read.reissued:
             if reissued.groups:
                 reissued.path(read.folder).rename(reissued.path(changes.folder))
-            changes.reissued.append(reissued)
+            if reissued.groups or not reissued.needs_difference:
+                changes.reissued.append(reissued)
         shutil.rmtree(folder)
 
     def _truncated(self, source: OldState) -> set[tuple[str, str]]:
@@ -227,7 +230,7 @@ class KeyEvidence:
         self.log.read(server, since, target.database, self._order.keys, self._control)
         # A backup and a stored preview need neither the WAL nor its key.
         if self.log.error and not (backup or self._order.preview_id):
-            self._warnings.append(f"pgbr could not look for sequences that were set back. {self.log.error}")
+            self._unchecked.append(f"pgbr could not look for sequences that were set back. {self.log.error}")
 
 
 def _start_of(order: RepairOrder) -> OldState:

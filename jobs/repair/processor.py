@@ -19,6 +19,7 @@ from jobs.pitr.recovery.record import record_base_backup
 from jobs.queue.job import Job
 from jobs.repair.checks import rules, same_transaction
 from jobs.repair.engine.model.changes import Changes
+from jobs.repair.engine.model.later_writes import without_wal
 from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before
@@ -33,6 +34,7 @@ from jobs.repair.previews import stored
 from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.sources.from_backup.comparison import Comparison
 from jobs.repair.sources.from_transaction.changes import transaction_changes
+from jobs.repair.sources.from_transaction.later_wal import LaterWal
 from jobs.repair.sources.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.sources.source_reader import Origin, SourceReader, recover_states
 from jobs.restore.apply import note_target_unchanged
@@ -44,6 +46,7 @@ from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import watch_locks
+from jobs.runtime.risk_log import RiskLog
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -63,6 +66,8 @@ class RepairProcessor:
         with as_failure(control):
             row, order, conninfo = control.retry_on_outage(partial(_load_request, job))
         with as_failure(control, conninfo.secrets), job_directory(job) as folder:
+            if order.mode == PREVIEW:  # It shows every risk, because applying it accepts none by itself.
+                control.risks = RiskLog()
             run = _Run(job, control, row, order, conninfo, folder)
             if order.replays_unlocked:
                 with run.locked() as lock:
@@ -106,6 +111,7 @@ class _Run:
     shown: list[Sample] = field(default_factory=list)
     is_stored: bool | None = None
     has_previewed_rows: bool = False
+    later_wal: LaterWal | None = None
 
     @property
     def flags(self) -> RestoreFlags:
@@ -126,6 +132,11 @@ class _Run:
             selector=selector if order.pending_selections else None,
             can_adjust=rules.can_adjust(order.source),
             first_xid=order.source.ids[0].xid if isinstance(order.source, Transactions) else None,
+            read_later=self.later_wal.read if self.later_wal else without_wal,
+            includes_trigger_writes=order.source.is_exact,
+            compares_updates=isinstance(order.source, Period)
+            and "updated" in order.selection.kinds
+            and not order.selection.columns,
         )
 
     @contextmanager
@@ -156,7 +167,8 @@ class _Run:
             )
         if blockers := blocking_findings(record_risks(findings, self.control.risks)):
             raise JobFailed(" ".join(finding.text for finding in blockers))
-        self.control.risks.decide()
+        if self.order.mode != PREVIEW:
+            self.control.risks.decide()
         read(partial(stored.require_reliable_preview, self.order.preview_id))
         refuse_unrecorded(lock, read(partial(refuse_repeat, self.row)))
 
@@ -210,6 +222,8 @@ class _Run:
             )
             self.is_stored = None
             changes = self._read_source(lock, evidence.history)
+        if isinstance(self.order.source, Transactions):
+            self.later_wal = LaterWal(self.order.source, self.order.keys, changes, self.folder, self.control)
         if self.order.policy.trust_keys:
             return evidence.for_this_job(changes)
         if evidence.complete(changes, partial(self._note, "key_check_notice")):
@@ -271,14 +285,15 @@ class _Run:
 
     def _keep(self, changes: Changes, report: RepairReport) -> list[str]:
         """Store the changes and the samples, and return any warning about them."""
-        if self.is_stored is None:
+        if self.is_stored is None or (self.later_wal and self.later_wal.has_findings):
             self.is_stored = stored.save_changes(self.job, changes, self.control)
         report = replace(report, samples=[*report.samples, *self.shown])
         stored.as_worker(self.job, self.control, stored.put_values, self.job.id, report)
         return [] if self.is_stored else [NOT_STORED]
 
     def _result(self, report: RepairReport, warnings: list[str]) -> dict[str, Any]:
-        """Return the history columns with the job's counts and warnings."""
+        """Return the history columns with the job's counts and warnings, and record its risks."""
+        self.control.risks.add(*report.merged_risks)
         warnings = [*report.warnings, *warnings]
         if isinstance(self.order.source, Transactions) and report.left_out:
             warnings.append(f"{_describe_split(self.order.source, report)} {advice_for_rest(self.row)}")

@@ -30,6 +30,7 @@ from jobs.restore.undo_state import (
 )
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.risk_log import RiskLog
 from pgbr.postgres.restore.flags import RestoreFlags
 
 OPEN_DATABASES = """
@@ -63,7 +64,7 @@ def switch_rows(
                 refuse_unrecorded(lock, refuse_repeat(row))
             set_swap_flag(row)
             try:
-                journal = _next_generation(transaction, journal, row, policy or Policy())
+                journal = _next_generation(transaction, journal, row, policy or Policy(), control.risks)
             except JobFailed as failure:
                 if not transaction.session.closed:
                     clear_swap_flag(row)
@@ -74,9 +75,11 @@ def switch_rows(
     _sync_history(row, journal)
 
 
-def _next_generation(transaction: Transaction, journal: Journal, row: TargetJob, policy: Policy) -> Journal:
+def _next_generation(
+    transaction: Transaction, journal: Journal, row: TargetJob, policy: Policy, risks: RiskLog
+) -> Journal:
     if journal.repair:
-        return reverse_changes(transaction.session, journal, RestoreFlags.from_dict(row.flags), policy)
+        return reverse_changes(transaction.session, journal, RestoreFlags.from_dict(row.flags), policy, risks)
     with translate_server_errors():
         transaction.use_monetary(journal.monetary)
         return switch(transaction, journal).journal
@@ -141,7 +144,8 @@ def _sync_history(row: TargetJob, journal: Journal) -> bool:
         fields.append("kept_until")
     if isinstance(row, RestoreJob) and journal.repair and journal.generation > 1:
         report = journal_report(journal)
-        row.repair = (row.repair or {}) | {"undo": report.as_dict() | {"warnings": report.warnings}}
+        remarks = {"warnings": report.warnings, "risks": [risk.as_dict() for risk in report.risks]}
+        row.repair = (row.repair or {}) | {"undo": report.as_dict() | remarks}
         fields.append("repair")
     row.save(update_fields=fields)
     return differs

@@ -116,6 +116,7 @@ def _repair_columns(lock: TargetLock, row: RestoreJob) -> dict[str, Any]:
     return columns | {
         "error": f"{row.error or ''} {REPAIR_COMMITTED}".strip(),
         "warnings": report.warnings,
+        "risks": [risk.as_dict() for risk in report.risks],
         "repair": (row.repair or {}) | {"result": report.as_dict()},
     }
 

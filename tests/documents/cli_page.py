@@ -68,7 +68,7 @@ IN_GUIDES = {
         "[periods](repair.md#revert-a-period)": "--until --group",
         "[writing, as in a restore](#restore-options)": "--keep-days --lock-timeout",
         "[conflicts](repair.md#conflicts)": "--skip-conflicts --keep-column --keep-bookkeeping --keep-table "
-        "--adjust-column --discard-edit --trust-keys --allow-overlaps",
+        "--adjust-column --discard-edit --trust-keys --allow-overlaps --allow-duplicates",
     },
     "schedule add": {
         "[retention](schedules.md#retention-gfs)": "--keep-last --keep-days --keep-hourly --keep-daily "

@@ -30,6 +30,7 @@ from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
 from jobs.errors import NotFound
 from jobs.health.problems import live_workers
+from jobs.history.listing import JobView
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR, Status
 from jobs.pitr.recovery.latest import is_latest
@@ -167,7 +168,6 @@ class Command(AcceptingCommand, RowsCommand):
         Exit with the preview's result if it failed or found nothing to do.
         """
         checked = check_order(replace(order, mode=PREVIEW), by=user).accepting(options["accept"])
-        self.refuse_risks(checked)
         checked.approve(None)
         _require_worker()
         job_id = checked.enqueue(None)
@@ -177,14 +177,27 @@ class Command(AcceptingCommand, RowsCommand):
             choices = repair.read_repair_choices(preview=False, keys=order.keys)
             order = repair.build_apply(find_repair(user, job_id), choices, by=user)
             if order.previewed and (order.previewed.has_changes or order.previewed.conflicts):
+                self._show_risks(view, options)
                 return order
             self.print_notice("There is nothing to repair.")
         self.report(view, {**options, "wait": True})
         raise SystemExit(0)
 
+    def _show_risks(self, preview: JobView, options: Mapping[str, Any]) -> None:
+        """Print the risks that the user has not accepted, and refuse if one would stop the repair."""
+        risks = [one for one in preview.found_risks if not (one.accepted or one.name in options["accept"])]
+        if stopping := [risk for risk in risks if risk.stops]:
+            names = sorted({*options["accept"], *(risk.name for risk in stopping)})
+            apply = f"{command('repair')} {shlex.quote(preview.database)} --apply {preview.id}"
+            apply += "".join(f" --accept={name}" for name in names) + account_options(options)
+            raise Refused(f"{' '.join(risk.text for risk in stopping)} To start it anyway, run `{apply}`.")
+        for risk in risks:
+            self.print_notice(f"risk ({risk.name}): {printable(risk.text)}")
+
     def _submit(self, order: RepairOrder, user: User, options: Mapping[str, Any]) -> UUID:
         checked = check_order(order, by=user).accepting(options["accept"])
-        self.refuse_risks(checked)
+        if order.mode == REPAIR:
+            self.refuse_risks(checked)
         if not checked.result.stops:
             for warning in checked.result.warnings:
                 self.print_notice(f"warning: {printable(warning)}")

@@ -21,8 +21,8 @@ from dashboard.pages.repair.questions import (
 )
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
-from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
 from jobs.repair.engine.model.advice import PASSING, Advice
+from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.engine.model.headline import titles_of
 from jobs.repair.engine.model.reasons import PARENT_SKIPPED
 from jobs.repair.engine.model.report import CommonValue, Conflict, Group, RepairReport, Sample

@@ -90,6 +90,7 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         context |= {
             "limits": ONLY_DATABASE if transactions_of(repair) else method_of(repair),
             "asks_for_key": (can_grow or not stored.find_changes(row)) and _may_need_key(row),
+            "risks": [risk for risk in row.found_risks if not risk.accepted],
             "key_form": OptionalKeyForm(request),
         }
     return context

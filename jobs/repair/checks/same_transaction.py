@@ -12,7 +12,7 @@ from datetime import timedelta
 from jobs.models import LargeTransaction
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import Transaction
-from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
+from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period
 from pgbr.postgres.dumpfiles.patterns import name_pattern

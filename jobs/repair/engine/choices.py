@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.model.changes import Changes, TableChanges, rows_file
+from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.engine.model.report import CommonValue, Group
 from jobs.repair.engine.planning import column_roles, counters, groups, remaining_inserts, trees
 from jobs.repair.engine.planning.combining import combine_changes
@@ -32,7 +33,10 @@ from pgbr.util.text import format_names
 
 @dataclass
 class Chosen:
-    """The staged tables, and what was learned before some of their changes were left out."""
+    """The staged tables, and what was learned before some of their changes were left out.
+
+    `kept_records` are the tables whose records of migrations stay, because their definitions do.
+    """
 
     links: Links
     tables: list[Staged] = field(default_factory=list)
@@ -40,6 +44,7 @@ class Chosen:
     parts: list[Group] = field(default_factory=list)
     common_values: list[CommonValue] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
+    kept_records: list[str] = field(default_factory=list)
 
 
 def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
@@ -85,6 +90,10 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     """
     load, selected = file_loader(session, changes), []
     kept = _kept_tables(changes.tables, policy.keep_tables)
+    for table in changes.tables:
+        if changes.has_ddl and table not in kept and _is_unnamed_migration_table(table, policy):
+            kept.append(table)
+            chosen.kept_records.append(qualified_name(table.key))
     named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
     common = Hints(
         named_tables=policy.named_tables, is_set=changes.is_set, discard_edits=policy.discard_edits
@@ -118,6 +127,11 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             keep_nothing(session, staged)
     _add_named_references(session, chosen.tables, list(conditions))
     return selected
+
+
+def _is_unnamed_migration_table(table: TableChanges, policy: Policy) -> bool:
+    is_named = any(NamePattern(text, 1).matches(*table.key) for text in policy.named_tables)
+    return table.key[1] in MIGRATION_TABLES and not is_named
 
 
 def _add_named_references(session: Session, tables: Sequence[Staged], reissued: list[int]) -> None:

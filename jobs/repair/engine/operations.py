@@ -14,20 +14,31 @@ from dataclasses import asdict, replace
 from functools import partial
 
 from jobs.repair.engine.choices import Chosen, mark_kept, stage_chosen
-from jobs.repair.engine.explaining import advice_facts, edited_keys, outline
+from jobs.repair.engine.evidence import with_evidence
+from jobs.repair.engine.explaining import advice_facts, outline
 from jobs.repair.engine.explaining.cautions import (
     interleaved_cautions,
+    migration_risks,
     overlap_cautions,
     plan_cautions,
+    plan_risks,
 )
-from jobs.repair.engine.explaining.copies import with_derived
 from jobs.repair.engine.explaining.skipped import with_skipped
 from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.keys.key_sequences import advancing_statement, positions_to_reach
 from jobs.repair.engine.model.advice import PASSING, Advice
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
-from jobs.repair.engine.planning import column_roles, counters, groups, remaining_inserts, trees, violations
+from jobs.repair.engine.planning import (
+    column_roles,
+    counters,
+    edited_keys,
+    groups,
+    last_copies,
+    remaining_inserts,
+    trees,
+    violations,
+)
 from jobs.repair.engine.planning.conflicts import MAX_ROUNDS, find_conflicts, find_repeated_keys
 from jobs.repair.engine.planning.matching import matching_statements
 from jobs.repair.engine.planning.partition_moves import mark_moved
@@ -51,7 +62,9 @@ from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.transaction import begin
+from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.risk_log import RiskLog
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names
@@ -62,6 +75,7 @@ SKIPPING_RISKS = (
     "Totals that triggers derive from skipped rows may be wrong, and rows that refer to them without a "
     "foreign key, such as by a path, may point to another row."
 )
+KEPT_RECORDS = "{} stays as it is, because the definitions of the migration that it records stay too."
 SPLIT = " The deleted rows of {} may have belonged to skipped ones. If so, take this change back."
 
 
@@ -72,7 +86,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         chosen = stage_chosen(session, changes, policy, is_preview=True)
         tables = chosen.tables
         _undo_schema(session, tables, "")
-        changes = with_derived(session, tables, chosen.links, changes, policy.first_xid)
+        changes = with_evidence(session, chosen, changes, policy)
         outline.borrow_titles(session, tables, chosen.links)
         _complete(session, tables)
         with _planned(session, tables, policy) as (references, report):
@@ -96,12 +110,18 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
 
 
 def prepare_changes(
-    session: Session, changes: Changes, flags: RestoreFlags, policy: Policy, name: str, observer: Session
+    session: Session,
+    changes: Changes,
+    flags: RestoreFlags,
+    policy: Policy,
+    name: str,
+    observer: Session,
+    risks: RiskLog,
 ) -> tuple[RepairReport, int | None]:
     """Make the changes and write the journal `name`, without committing.
 
-    Return the oid of the journal's table, or None if there was nothing to change. Raise `HasConflicts` or
-    `JobFailed`. `observer` is an idle session on the same server.
+    Return the oid of the journal's table, or None if there was nothing to change. Raise `HasConflicts`,
+    `RiskStop` or `JobFailed`. `observer` is an idle session on the same server.
     """
     with explaining_errors(session):
         _begin(session, flags, isolation="READ COMMITTED")
@@ -110,15 +130,19 @@ def prepare_changes(
         # An Undo may bring back keys that were drawn after the source's time.
         furthest = sequences.furthest_positions(session, changes.sequences)
         journal = Journal(_undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
-        changes = with_derived(session, tables, chosen.links, changes, policy.first_xid)
+        changes = with_evidence(session, chosen, changes, policy)
         _complete(session, tables)
         positions = _positions_to_reach(session, tables, changes)
         with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
-            return _repair(session, chosen, changes, policy, journal, locked_at=None)
-        return _repair(session, chosen, changes, policy, journal, locked_at=_lock(session, tables, flags))
+            return _repair(session, chosen, changes, policy, journal, risks, locked_at=None)
+        return _repair(
+            session, chosen, changes, policy, journal, risks, locked_at=_lock(session, tables, flags)
+        )
 
 
-def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, policy: Policy) -> Journal:
+def reverse_changes(
+    session: Session, journal: Journal, flags: RestoreFlags, policy: Policy, risks: RiskLog
+) -> Journal:
     """Undo or redo a repair in the session's `Transaction`, and return the journal's next generation."""
     state = journal.repair or {}
     earlier = [TableChanges.from_dict(table) for table in state["tables"]]
@@ -127,6 +151,10 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
         keep_columns=(*policy.keep_columns, *state["keep_columns"]),
         allow_overlaps=state.get("allow_overlaps", False),
         can_adjust=False,
+        first_xid=state.get("xid"),
+        includes_trigger_writes=not any(
+            risk.name == "skipped-triggers" for risk in journal_report(journal).risks
+        ),
     )
     load = partial(load_undo_rows, session, journal, earlier)
     with explaining_errors(session):
@@ -143,6 +171,8 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
             staged.kept += [new for old, new in staged.fit.renamed.items() if old in policy.keep_columns]
             mark_kept(staged, policy)
             staged.may_overlap |= journal.is_restored  # An Undo returns to the mistake, with its overlaps.
+            if last_copies.applies_to(staged):
+                last_copies.load(session, staged, load)
         column_roles.find_roles(session, tables, read_links(session))
         _complete(session, tables)
         started = _lock(session, tables, flags)
@@ -155,10 +185,11 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
             if not report.has_changes:  # Skipping all rows must not count as an Undo.
                 policy = replace(policy, skip_conflicts=False)
             report = _refuse_conflicts(session, tables, report, policy)
-            report.warnings.extend(trees.warnings(session, tables))
-            for staged, counts in zip(tables, report.tables, strict=True):
+            report.warnings.extend(trees.check_results(session, tables, report))
+            report.risks.extend(plan_risks(session, tables, report, policy))
+            _decide(report, risks)
+            for staged in tables:
                 report.warnings.extend(fit_warnings(staged))
-                report.warnings.extend(edited_keys.warnings(session, staged, counts))
                 rename_skipped_columns(session, following, staged)
             kept = _write(session, tables, references, report, following, is_locked=True)
             if journal.is_restored:
@@ -174,7 +205,8 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
 def journal_report(journal: Journal) -> RepairReport:
     """Return the report of the repair, Undo or Redo that wrote the journal."""
     state = journal.repair or {}
-    return replace(RepairReport.from_dict(state["report"]), warnings=state["warnings"])
+    risks = [FoundRisk.from_dict(one) for one in state.get("risks", ())]
+    return replace(RepairReport.from_dict(state["report"]), warnings=state["warnings"], risks=risks)
 
 
 def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
@@ -197,6 +229,7 @@ def _repair(
     changes: Changes,
     policy: Policy,
     journal: Journal,
+    risks: RiskLog,
     locked_at: float | None,
 ) -> tuple[RepairReport, int | None]:
     """Plan and make the staged changes. `locked_at` is None if writers are not held back."""
@@ -206,6 +239,7 @@ def _repair(
     with _planned(session, tables, policy, max_rounds) as (references, report):
         report = _completed(session, chosen, report, changes, policy)
         report = _refuse_conflicts(session, tables, report, policy)
+        _decide(report, risks)
         if not report.has_changes:
             return report, None
         journals.create_schema(session, journal)
@@ -213,6 +247,12 @@ def _repair(
     _, oid = _save(session, journal, tables, kept, _timed(report, locked_at), policy)
     sequences.advance(session, _positions_to_reach(session, tables, changes))
     return _timed(report, locked_at), oid
+
+
+def _decide(report: RepairReport, risks: RiskLog) -> None:
+    """Raise `RiskStop` before anything is written, because no rollback takes back a sequence's advance."""
+    risks.add(*(risk for risk in report.merged_risks if risk.stops))
+    risks.decide()
 
 
 def _positions_to_reach(
@@ -267,6 +307,7 @@ def _planned(
         run_together(session, statements)
         for staged in tables:
             mark_moved(session, staged)
+            edited_keys.mark_edited(session, staged)
             reused_keys.mark_reused(session, staged)
             reissued_keys.mark_reissued(session, staged)
             if policy.trust_keys and staged.has_doubted_keys and staged.changes.is_compared:
@@ -285,9 +326,14 @@ def _planned(
 def _completed(
     session: Session, chosen: Chosen, report: RepairReport, changes: Changes, policy: Policy
 ) -> RepairReport:
-    """Return the counts with the outline, the warnings, the notes and the skipped rows."""
-    report = replace(report, outline=outline.outline_of(chosen.tables, chosen.links, changes.deleted_soon))
+    """Return the counts with the outline, the risks, the warnings, the notes and the skipped rows."""
+    tables_in_order = outline.outline_of(chosen.tables, chosen.links, changes.deleted_soon)
+    report = replace(report, outline=tables_in_order, left_out=chosen.left_out, risks=list(changes.risks))
+    report.risks.extend(plan_risks(session, chosen.tables, report, policy, changes.xids))
+    report.risks.extend(migration_risks(chosen.tables, report, changes))
     warnings = list(changes.warnings)
+    if chosen.kept_records:
+        warnings.append(KEPT_RECORDS.format(format_names(chosen.kept_records)))
     notes = list(changes.notes)
     if policy.selector:
         warnings += policy.selector.warnings
@@ -299,9 +345,7 @@ def _completed(
         if staged.is_set and counts.conflicts and (names := edits.blocking_columns(session, staged)):
             report.edited_columns[staged.live.name] = names
     warnings += plan_cautions(session, chosen.tables, report, policy, changes)
-    report = replace(
-        report, warnings=warnings, notes=notes, left_out=chosen.left_out, referring=changes.referring
-    )
+    report = replace(report, warnings=warnings, notes=notes, referring=changes.referring)
     return with_skipped(session, chosen.tables, report)
 
 
@@ -343,13 +387,15 @@ def _refuse_conflicts(
         return report
     if policy.skip_conflicts or (policy.keep_bookkeeping and not report.lasting_conflicts):
         skipped = " ".join([f"Skipped {report.conflict_text}.", *_skipping_risks(report)])
-        if not report.lasting_conflicts:
-            skipped += f" {PASSING}"
         if report.dependent:
             skipped += SPLIT.format(format_names(report.dependent))
-        return _with_samples(
-            session, tables, replace(report, warnings=[*report.warnings, skipped]), is_pending=False
-        )
+        if report.lasting_conflicts:
+            names = sorted({conflict.table for conflict in report.lasting_conflicts})
+            rows = sum(conflict.rows for conflict in report.lasting_conflicts)
+            report.risks.append(FoundRisk("skipped-conflicts", skipped, names, rows, accepted=True))
+        else:
+            report.warnings.append(f"{skipped} {PASSING}")
+        return _with_samples(session, tables, report, is_pending=False)
     report.needed.extend(advice_facts.needed_tables(session, tables, report))
     advice = " ".join([*Advice(report).sentences(), *interleaved_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
@@ -369,7 +415,7 @@ def _write(
         columns.add_missing(session, staged)
     kept = write_rows(session, tables, references, report, journal, is_locked=is_locked)
     for staged in tables:
-        report.warnings.extend(columns.complete_added(session, staged))
+        report.risks.extend(columns.complete_added(session, staged))
     return kept
 
 
@@ -381,7 +427,10 @@ def _save(
     report: RepairReport,
     policy: Policy,
 ) -> tuple[Journal, int]:
+    ((xid,),) = session.execute("SELECT pg_current_xact_id()::xid::text::bigint")
     state = {
+        "xid": xid,
+        "risks": [risk.as_dict() for risk in report.merged_risks],
         "tables": [asdict(table) for table in kept],
         "keep_columns": sorted(set(policy.keep_columns)),
         "kept": [sorted(set(staged.kept)) for staged in tables],

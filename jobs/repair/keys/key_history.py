@@ -10,7 +10,7 @@ from psycopg import errors
 
 from jobs.repair.engine.keys.key_sequences import is_advanced_by
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys
-from jobs.repair.engine.tables.catalog import Description, quoted
+from jobs.repair.engine.tables.catalog import Description, filenodes_of, quoted
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
 from jobs.repair.keys.old_keys import OldKeys
@@ -28,6 +28,8 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and the only values are numbers
 
+# A set-back issues the newest keys again. Only a reference to one of these is worth reading their table.
+SET_BACK_KEYS = 100
 # A restore creates a table's indexes after it has loaded the rows. Unlike pg_class, pg_depend keeps its xmin.
 AGE_OF_INDEXES = """
 SELECT max(age(d.xmin)) FROM pg_index
@@ -86,9 +88,25 @@ class KeyHistory:
         if recent := {number for number in facts.old_keys if number in passed}:
             deleted = old.deleted_among(live.table.oid, key, recent)
             has_signs = self.log.was_set_ahead(key) or _has_suspect_row(session, live, key, deleted)
+            has_signs = has_signs or self._may_have_lost(session, live, key, recent, old.changes.xids)
             facts = replace(facts, has_signs_of_import=has_signs)
+        if self.log.is_backup and (self.log.error or not self.log.reaches_back):
+            position = facts.then.highest
+            newest = range(position - SET_BACK_KEYS * key.increment + 1, position + 1)
+            parents = {number for number in old.parents(live.table.oid, key) if number in newest}
+            facts = replace(facts, may_hide_set_back=_has_live_row(session, live, key, parents))
         self._collected[live.table.oid] = facts  # If the table is read for its digests, these facts hold.
         return facts
+
+    def _may_have_lost(
+        self, session: Session, live: Description, key: SequenceColumn, numbers: set[int], xids: list[int]
+    ) -> bool:
+        """Return whether a row with one of these keys may have been deleted by others, and then replaced."""
+        files = filenodes_of(session, [live.table.oid])
+        if {self.log.deleters[file] for file in files if file in self.log.deleters} <= set(xids):
+            return False
+        is_later = f"age(l.xmin) < age('{min(xids)}'::xid)" if xids else "true"
+        return _has_live_row(session, live, key, numbers, is_later)
 
     def is_replaced(self, table: Table, source: Identifiers) -> bool:
         pairs = [
@@ -180,7 +198,14 @@ def keys_in_doubt(live: Description, verdict: Verdict) -> ReissuedKeys | None:
     reason, after = verdict.doubt
     was_truncated = reason is Reason.TRUNCATED
     text = reason.value.format(live.name)
-    return ReissuedKeys(live.table.oid, after, was_truncated, text, reached=verdict.reached)
+    return ReissuedKeys(
+        live.table.oid,
+        after,
+        was_truncated,
+        text,
+        reached=verdict.reached,
+        needs_difference=reason is Reason.UNSEEN,
+    )
 
 
 def position_in(positions: Collection[SequencePosition], key: SequenceColumn) -> int | None:
@@ -249,6 +274,14 @@ def _shows_its_number(session: Session, key: SequenceColumn, number: int) -> boo
             return bool(session.execute(query.encode()).rowcount)
     except (errors.DataError, errors.ProgrammingError, errors.InternalError):
         return True
+
+
+def _has_live_row(
+    session: Session, live: Description, key: SequenceColumn, numbers: set[int], condition: str = "true"
+) -> bool:
+    has_key = f"{key.number('l')} = ANY (ARRAY{sorted(numbers)}::bigint[])"
+    query = f"SELECT count(*) FROM {live.source} l WHERE {has_key} AND {condition}"
+    return bool(numbers) and _number(session, query) > 0
 
 
 def _has_suspect_row(session: Session, live: Description, key: SequenceColumn, deleted: set[int]) -> bool:

@@ -29,6 +29,7 @@ class _Holder(NamedTuple):
 
     place: int
     columns: dict[str, str]
+    is_child: bool = False
 
 
 class OldKeys:
@@ -56,7 +57,9 @@ class OldKeys:
     def _add_parent(self, session: Session, link: Reference, child: _Holder) -> None:
         """Add a parent, and the tables whose key it shares, as a profile shares its user's ID."""
         pairs = zip(link.child.columns, link.parent.columns, strict=True)
-        holder = _Holder(child.place, {other: child.columns.get(own, "") for own, other in pairs})
+        holder = _Holder(
+            child.place, {other: child.columns.get(own, "") for own, other in pairs}, is_child=True
+        )
         oid = link.parent.root
         if holder in self.holders[oid]:
             return
@@ -70,6 +73,16 @@ class OldKeys:
         """Yield the values of a table's column in all changed tables, each after the number of its line."""
         for holder in self.holders[oid]:
             yield from self._numbers(holder.place, holder.columns.get(key.name), key, part)
+
+    def parents(self, oid: int, key: SequenceColumn) -> Iterator[int]:
+        """Yield the values of a table's column to which deleted rows refer."""
+        for holder in self.holders[oid]:
+            name = holder.columns.get(key.name)
+            if holder.is_child:
+                updated = {line for line, _ in self._numbers(holder.place, name, key, "new")}
+                for line, number in self._numbers(holder.place, name, key, "old"):
+                    if line not in updated:
+                        yield number
 
     def lacks_column(self, oid: int, key: SequenceColumn) -> bool:
         """Return whether old rows refer to a table, but do not show by which key, as after a rename."""

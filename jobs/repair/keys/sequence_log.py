@@ -24,9 +24,11 @@ from jobs.runtime.control import JobControl
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.wal.control_records import COMMITS, read_ending
+from pgbr.postgres.wal.heap import DELETE
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.sequences import Start, starts_since
-from pgbr.postgres.wal.walker import Batch, split_file_key
+from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
 from pgbr.storage.base import StoreError
 
 MAX_WAL_BYTES = 4 * 2**30  # This much WAL is searched for sequences that went back.
@@ -54,13 +56,16 @@ class SequenceLog:
     """The `starts` of the sequences by filenode. `error` says why the reading failed, if it did.
 
     It `is_complete` if it covers the time from the source until now. That is not known if the source
-    `is_backup`, which can be older than the WAL.
+    `is_backup`, which can be older than the WAL. It `reaches_back` if a recovery window began before the
+    source. `deleters` has by filenode the last transaction that deleted a row since then.
     """
 
     is_backup: bool
     starts: dict[int, list[Start]] = field(default_factory=dict)
     is_complete: bool = False
     error: str = ""
+    reaches_back: bool = False
+    deleters: dict[int, int] = field(default_factory=dict)
 
     def read(
         self, server: PitrServer, since: datetime, database_oid: int, keys: Sequence[str], control: JobControl
@@ -68,11 +73,35 @@ class SequenceLog:
         is_stored = wait_until_stored(server, is_running=False)  # It may have a set-back from seconds ago.
         if is_stored and not self.is_backup:
             self.is_complete = not WalGap.objects.filter(server=server, detected_at__gt=since).exists()
-        batches = self._batches(server, since, keys, control)
+        self.reaches_back = any(chain.window and chain.window.start <= since for chain in chains_of(server))
+        batches = self._noting_deletes(
+            self._batches(server, since, keys, control), since, server.major or 0, database_oid
+        )
         for file, starts in starts_since(batches, since, server.major or 0).items():
             database, filenode = split_file_key(file)
             if database == database_oid:
                 self.starts[filenode] = starts
+
+    def _noting_deletes(
+        self, batches: Iterator[Batch], since: datetime, major: int, database_oid: int
+    ) -> Iterator[Batch]:
+        deleters: dict[int, int] = {}
+        is_reached = False
+        for batch in batches:
+            with parsing(batch):
+                for _, start, length, xid, kind, file in batch.records:
+                    if kind == DELETE:
+                        deleters[file] = xid
+                    elif not is_reached and kind in COMMITS:
+                        ending = read_ending(batch.data[start : start + length], xid, kind, major)
+                        is_reached = ending.time > since
+                        if not is_reached:
+                            deleters = {key: one for key, one in deleters.items() if one not in ending.xids}
+            yield batch
+        for file, xid in deleters.items():
+            database, filenode = split_file_key(file)
+            if database == database_oid:
+                self.deleters[filenode] = xid
 
     def _batches(
         self, server: PitrServer, since: datetime, keys: Sequence[str], control: JobControl

@@ -7,7 +7,7 @@ Which keys are in doubt
 -----------------------
 
 An "old key" is one that the repair's old rows have or refer to. If several rows of this table apply, the one
-that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applies.
+that doubts the most keys wins. Rows 8 to 11 count only if no earlier row applies.
 
 ==  ======================================================================  ================================
     Evidence                                                                Keys in doubt
@@ -26,11 +26,13 @@ that doubts the most keys wins. Rows 8 to 10 count only if no earlier row applie
     such as an imported one.
 8   The WAL leaves open whether it reached an old key before or after the   Above its position in the source
     source, and there are signs of an import.
-9   An old key is ahead of the sequence, which may reach it during the job. Above its present position
-10  Anything else, such as a setval() that only closed a gap.               None
+9   No WAL could show a set-back, and a returning row refers to one of the  The newest, if their rows have
+    newest keys in a backup.                                                little in common
+10  An old key is ahead of the sequence, which may reach it during the job. Above its present position
+11  Anything else, such as a setval() that only closed a gap.               None
 ==  ======================================================================  ================================
 
-- If the numbers are meant to repeat, rows 3 to 9 do not apply.
+- If the numbers are meant to repeat, rows 3 to 10 do not apply.
 - If the database was replaced, rows 4 to 6 do not apply.
 - If a known set-back is at or below the present position, rows 5 and 6 do not apply.
 
@@ -60,6 +62,7 @@ from typing import NamedTuple
 
 ALL_KEYS = -(2**63)
 NO_LIMIT = 2**63 - 1
+NEWEST_KEYS = 10_000
 
 
 class Reason(Enum):
@@ -70,6 +73,7 @@ class Reason(Enum):
     SET_BACK = "the sequence of {} was set back"
     BEHIND = "the sequence of {} is or was behind its old keys"
     OVERTAKEN = "the sequence of {} has reached keys that it had not issued, such as imported ones"
+    UNSEEN = "rows of {} have other values than in the source, and its sequence may have been set back"
     AHEAD = "the sequence of {} may reach a manual key during the job"
 
 
@@ -104,8 +108,10 @@ class Facts:
     # Events may be missing, as the source is a backup, the WAL is incomplete, or the sequence is unlogged.
     has_gap: bool = False
 
-    # A deleted key is in use again, rows are just ahead of the sequence, or someone has set it ahead.
+    # A deleted key is in use again, rows are just ahead of the sequence, someone has set it ahead, or the
+    # table has lost a row since, and an old key's row was written since.
     has_signs_of_import: bool = False
+    may_hide_set_back: bool = False  # as in row 9
     numbers_repeat: bool = False  # as in the key (year, number)
     shows_numbers: bool = True  # as 42 and INV-42 do, unlike 42/2027 or a hash
     is_integer: bool = True
@@ -176,11 +182,13 @@ def _doubts(facts: Facts) -> Iterator[Doubt]:
 
 
 def _slight_doubt(facts: Facts) -> Doubt | None:
-    """Return the doubt from row 8 or 9."""
+    """Return the doubt from row 8, 9 or 10."""
     passed = passed_numbers(facts)
     # Nearly always, these are just the newest keys in the source.
     if facts.has_signs_of_import and any(key in passed for key in facts.old_keys):
         return Doubt(Reason.OVERTAKEN, facts.then.lowest)
+    if facts.may_hide_set_back:
+        return Doubt(Reason.UNSEEN, facts.then.lowest - NEWEST_KEYS * facts.increment)
     if _has_old_key_ahead(facts):
         return Doubt(Reason.AHEAD, facts.now)
     return None

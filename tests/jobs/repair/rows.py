@@ -12,6 +12,7 @@ from jobs.repair.engine.operations import journal_report, prepare_changes, previ
 from jobs.repair.engine.planning.policy import Policy
 from jobs.restore.tables import journal
 from jobs.restore.tables.transaction import Transaction
+from jobs.runtime.risk_log import RiskLog
 from pgbr.postgres.restore.flags import RestoreFlags
 from tests import servers
 from tests.servers import APP, SUPERUSER
@@ -76,21 +77,21 @@ class Shop:
         with self.connect() as session:
             return preview_changes(session, changes, self.flags, Policy(**policy))
 
-    def repair(self, changes, **policy):
+    def repair(self, changes, accept=(), **policy):
         self.journal = f"pgbr_undo_{uuid.uuid4().hex[:12]}"
         with self.connect() as session, self.connect() as observer:
             report, _ = prepare_changes(
-                session, changes, self.flags, Policy(**policy), self.journal, observer
+                session, changes, self.flags, Policy(**policy), self.journal, observer, RiskLog(accept)
             )
             session.execute("COMMIT")
         return report
 
-    def reverse(self, **policy):
+    def reverse(self, accept=(), **policy):
         """Undo or redo the last repair."""
         with self.connect() as session:
             Transaction(session, self.flags, bool)
             found, _ = journal.find(session, self.journal, None)
-            following = reverse_changes(session, found, self.flags, Policy(**policy))
+            following = reverse_changes(session, found, self.flags, Policy(**policy), RiskLog(accept))
             session.execute("COMMIT")
         return journal_report(following)
 

@@ -17,9 +17,10 @@ QUERY_SECONDS = 0.5
 class BoundedQueries:
     """Each query only reads, and releases its locks when it ends. Together they get `TOTAL_SECONDS`."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, extra_seconds: float = 0) -> None:
         self._session = session
-        self._deadline = time.monotonic() + TOTAL_SECONDS
+        self._query_seconds = QUERY_SECONDS + extra_seconds
+        self._deadline = time.monotonic() + TOTAL_SECONDS + extra_seconds
 
     @property
     def is_out_of_time(self) -> bool:
@@ -35,10 +36,10 @@ class BoundedQueries:
         started = time.monotonic()
         try:
             with self._session.transaction(force_rollback=True):
-                self._session.execute(f"SET LOCAL statement_timeout = {round(QUERY_SECONDS * 1000)}")
+                self._session.execute(f"SET LOCAL statement_timeout = {round(self._query_seconds * 1000)}")
                 return self._session.execute(query).fetchall()
         except errors.QueryCanceled:
-            if time.monotonic() - started < QUERY_SECONDS:  # The job was cancelled.
+            if time.monotonic() - started < self._query_seconds:  # The job was cancelled.
                 raise
         except psycopg.DatabaseError:  # For example, a privilege is missing or a guessed link is wrong.
             if self._session.broken:

@@ -1,4 +1,7 @@
-"""The warnings about changes that have no conflict, but may not be what the user wants."""
+"""The risks and warnings of changes that have no conflict, but may not be what the user wants.
+
+A harm with evidence is a risk. Those that pgbr cannot check for share one note.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +9,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 
-from jobs.repair.engine.explaining import edited_keys
+from jobs.repair.engine.explaining import skipped_triggers
 from jobs.repair.engine.keys import reused_keys
 from jobs.repair.engine.model.changes import Changes, describe_reasons
-from jobs.repair.engine.model.conventions import tree_among
+from jobs.repair.engine.model.conventions import MIGRATION_TABLES, tree_among
 from jobs.repair.engine.model.report import Conflict, RepairReport, TableReport
-from jobs.repair.engine.planning import counters, remaining_inserts, trees
+from jobs.repair.engine.planning import counters, edited_keys, last_copies, remaining_inserts, trees
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging import edits
 from jobs.repair.engine.staging.staged import Staged
@@ -20,17 +23,13 @@ from jobs.repair.engine.tables.catalog import same_text
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.restore.tables.triggers import check_repack, describe_triggers
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, join_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-MIGRATION_TABLES = frozenset({
-    "__diesel_schema_migrations", "__drizzle_migrations", "__EFMigrationsHistory", "_prisma_migrations",
-    "_sqlx_migrations", "alembic_version", "databasechangelog", "django_migrations",
-    "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
-    "migrations", "schema_migrations", "SequelizeMeta",
-})  # fmt: skip
+UNCHECKED = "pgbr cannot check for the following."
 REISSUED = (
     "Some keys may have been issued again, because {}. The old rows with those keys are conflicts, and so "
     "are their children. To keep them, download the skipped rows, insert each parent under a new key, and "
@@ -52,6 +51,37 @@ TOTALS = (
 )
 
 
+def plan_risks(
+    session: Session,
+    tables: Sequence[Staged],
+    report: RepairReport,
+    policy: Policy,
+    xids: Sequence[int] = (),
+) -> Iterator[FoundRisk]:
+    """Yield the risks that the finished plans of a repair share with those of an Undo or Redo."""
+    yield from skipped_triggers.risks(session, tables, report, policy)
+    for staged, counts in zip(tables, report.tables, strict=True):
+        yield from edited_keys.risks(session, staged, counts, policy.first_xid)
+        if counts.deleted and last_copies.applies_to(staged):
+            yield from last_copies.risks(session, staged, xids, policy.first_xid)
+
+
+def migration_risks(tables: Sequence[Staged], report: RepairReport, changes: Changes) -> Iterator[FoundRisk]:
+    """Two states do not show whether definitions changed. Records that only come back are harmless there."""
+    for staged, counts in zip(tables, report.tables, strict=True):
+        key = staged.live.table.key
+        is_at_odds = counts.has_changes and changes.has_ddl
+        if staged.changes.is_compared:
+            is_at_odds = bool(counts.deleted or counts.updated)
+        if key[1] in MIGRATION_TABLES and is_at_odds:
+            message = (
+                f"{counts.name} records which migrations have run, and the repair does not revert their "
+                "definitions. The next deployment may repeat or skip some."
+            )
+            remedy = f"To leave it as it is, use `--keep-table {name_argument(*key)}`."
+            yield FoundRisk("migration-records", message, [counts.name], remedy=remedy)
+
+
 def plan_cautions(
     session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy, changes: Changes
 ) -> Iterator[str]:
@@ -62,40 +92,52 @@ def plan_cautions(
         yield REISSUED.format(describe_reasons(changes.reissued))
     if report.doubted:
         yield DOUBTED.format(format_names(report.doubted))
+    # Only a preview gets here during a repack, and it can be applied afterwards.
+    for blocker in check_repack(session, [staged.live.table.oid for staged in tables]):
+        yield blocker.text
+    counted = list(zip(tables, report.tables, strict=True))
+    for staged, counts in counted:
+        yield from _duplicate_cautions(session, staged, counts)
+        if staged.is_set and policy.discard_edits:
+            yield from edits.loss_warnings(session, staged)
+    yield from _column_cautions(counted)
+    yield from _total_cautions(session, tables, report)
+    if unchecked := [*changes.unchecked, *_unchecked_harms(session, tables, report, policy)]:
+        yield " ".join([UNCHECKED, *unchecked])
+
+
+def _unchecked_harms(
+    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
+) -> Iterator[str]:
     yield from counters.unrelated_warnings(tables, report)
     if policy.adjust_columns and policy.keep_tables:
         yield (
             f"The rows of {format_names(policy.keep_tables)} were not checked. If someone has taken one back "
             "and corrected its total, adjusting corrects that twice. Select with `--table` to check them."
         )
-    yield from _cautions_by_table(session, tables, report, policy)
+    triggers = describe_triggers(session, [staged.live.table for staged in tables])
+    with_triggers = []
+    for staged, counts in zip(tables, report.tables, strict=True):
+        name = staged.live.name
+        if staged.live.table in triggers and (counts.has_changes or counts.conflicts):
+            with_triggers.append(f"{name} ({triggers[staged.live.table]})")
+        if not policy.trust_keys:
+            yield from reused_keys.replacement_warnings(session, staged)
+        if counts.has_changes and name in policy.repaired_before:
+            yield (
+                f"Job {policy.repaired_before[name]} has already repaired {name} for some of the same time. "
+                "Rows that were deleted or changed on purpose after that job are put back again."
+            )
+    if with_triggers:
+        yield TRIGGERS.format(join_names(with_triggers, len(with_triggers)))
+    yield from trees.check_results(session, tables, report)
 
 
-def _cautions_by_table(
-    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
-) -> Iterator[str]:
-    # Only a preview gets here during a repack, and it can be applied afterwards.
-    for blocker in check_repack(session, [staged.live.table.oid for staged in tables]):
-        yield blocker.text
-    counted = list(zip(tables, report.tables, strict=True))
-    for staged, counts in counted:
-        yield from _table_cautions(session, staged, counts)
-        yield from _identity_cautions(session, staged, counts, policy)
-        if staged.is_set and policy.discard_edits:
-            yield from edits.loss_warnings(session, staged)
-    yield from trees.warnings(session, tables)
-    yield from _unchecked_cautions(session, counted)
-    yield from _total_cautions(session, tables, report)
-
-
-def _unchecked_cautions(session: Session, counted: Sequence[tuple[Staged, TableReport]]) -> Iterator[str]:
-    """Yield one warning for each kind of harm that no query can confirm, with all tables that it concerns."""
-    triggers = describe_triggers(session, [staged.live.table for staged, _ in counted])
+def _column_cautions(counted: Sequence[tuple[Staged, TableReport]]) -> Iterator[str]:
+    """Yield one warning for each kind of column whose values pgbr cannot restore exactly."""
     names: dict[str, list[str]] = defaultdict(list)
     for staged, counts in counted:
         name = staged.live.name
-        if staged.live.table in triggers and (counts.has_changes or counts.conflicts):
-            names[TRIGGERS].append(f"{name} ({triggers[staged.live.table]})")
         for column in staged.later_columns if counts.inserted else ():
             names[DEFAULTS].append(f"{name}.{column.name}")
         for column in staged.stored:
@@ -121,31 +163,10 @@ def _total_cautions(session: Session, tables: Sequence[Staged], report: RepairRe
         yield TOTALS.format(format_names(totals))
 
 
-def _identity_cautions(
-    session: Session, staged: Staged, counts: TableReport, policy: Policy
-) -> Iterator[str]:
-    """Yield the warnings about rows that may not be what they seem."""
-    name = staged.live.name
-    if not policy.trust_keys:
-        yield from reused_keys.replacement_warnings(session, staged)
-    yield from edited_keys.warnings(session, staged, counts)
+def _duplicate_cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
+    live = staged.live
     if counts.inserted:
         yield from remaining_inserts.warnings(session, staged)
-    if counts.has_changes and name in policy.repaired_before:
-        yield (
-            f"Job {policy.repaired_before[name]} has already repaired {name} for some of the same time. Rows "
-            "that were deleted or changed on purpose after that job are put back again."
-        )
-
-
-def _table_cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
-    live = staged.live
-    if live.table.key[1] in MIGRATION_TABLES and counts.has_changes:
-        yield (
-            f"{live.name} records which migrations have run. If it is reverted, the next deploy may repeat "
-            "or skip some, or find one twice. To leave it as it is, use "
-            f"`--keep-table {name_argument(*live.table.key)}`."
-        )
     if counts.inserted and not live.key and (identical := _count_identical(session, staged)):
         yield (
             f"{live.name} has no key, and already has identical rows for {identical:,} of the "

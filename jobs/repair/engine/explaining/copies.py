@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
 
@@ -15,11 +14,13 @@ from jobs.repair.engine.explaining.bounded import BoundedQueries
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.conventions import COUNT, bookkeeping_of, names_writer, title_columns, words_of
 from jobs.repair.engine.model.report import short_title
+from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.repair.engine.tables.links import Key, LinkedTable, Links, read_linked_tables
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, join_names, pluralize, quote_identifier
 
@@ -27,6 +28,7 @@ from pgbr.util.text import format_names, join_names, pluralize, quote_identifier
 
 MAX_ROWS = 10_000  # that one query returns
 MAX_NAMED = 3
+MAX_OPEN_XIDS = 1_000_000  # A transaction that began even earlier is taken to have ended before the mistake.
 MIN_DISTINCTIVE = 100  # A smaller whole number, such as a quantity, is often equal by chance.
 
 # A join that leads from the first columns to the second.
@@ -40,18 +42,32 @@ class _Copy(NamedTuple):
     column: str
 
 
-def with_derived(
-    session: Session, tables: Sequence[Staged], links: Links, changes: Changes, first_xid: int | None
-) -> Changes:
-    """Return the changes with warnings about copies and counts, and notes that name some of the rows.
+class _Found(NamedTuple):
+    """A row of the table `oid` with a wrong value. It `is_later` if its writer began after the mistake."""
 
-    This reads other live tables, so call it before the lock. Rows from before `first_xid` are no copies.
+    oid: int
+    column: str
+    position: str
+    label: list[bytes | None]
+    xid: int
+    is_later: bool
+
+
+def add_derived(
+    session: Session, tables: Sequence[Staged], links: Links, changes: Changes, policy: Policy
+) -> None:
+    """Add the risks about copies and counts to the changes, and notes that name some of the rows.
+
+    This reads other live tables, so call it before the lock.
     """
-    search = _Search(session, tables, links, first_xid)
-    changes = replace(changes, warnings=list(changes.warnings), notes=list(changes.notes))
-    search.add_copies(changes)
-    changes.warnings.extend(search.count_warnings())
-    return changes
+    search = _Search(session, tables, links, policy.first_xid)
+    found = search.find_copies(changes)
+    search.add_counts(changes)
+    if not all(row.is_later for row in found):  # Its transaction may have been open during the mistake.
+        open_xids = policy.read_later(()).open_xids
+        found = [row for row in found if row.is_later or row.xid in open_xids]
+    if found:
+        search.describe(changes, found)
 
 
 class _Search:
@@ -95,9 +111,8 @@ class _Search:
                         if second[1].table != oid:
                             yield [*start, first, second]
 
-    def add_copies(self, changes: Changes) -> None:
-        rows: dict[int, dict[str, list[bytes | None]]] = defaultdict(dict)
-        columns: dict[int, set[str]] = defaultdict(set)
+    def find_copies(self, changes: Changes) -> list[_Found]:
+        rows = []
         unchecked = set()
         for staged, path in self._paths:
             oid = path[-1][1].table
@@ -107,23 +122,24 @@ class _Search:
             for original in _originals(staged):
                 copies = list(self._possible_copies(staged, original, oid))
                 found = self._queries.fetch(self._copies_query(staged, path, copies)) if copies else []
-                for place, number, values in found or ():
-                    rows[oid][place] = values
-                    columns[oid].add(copies[number].column)
+                for number, *values in found or ():
+                    rows.append(_Found(oid, copies[number].column, *values))
                 is_namesake = _Copy(original, original) in copies and original in staged.numbers
                 if found is None and len(path) == 1 and is_namesake:
                     unchecked.add(f"{self._tables[oid].name}.{original}")
-        if rows:
-            self._describe(changes, rows, columns)
         if unchecked:
-            changes.warnings.append(
+            changes.unchecked.append(
                 f"pgbr could not check all rows of {format_names(unchecked)}. Wrong values that were copied "
                 "there after the mistake are not repaired."
             )
+        return rows
 
-    def _describe(
-        self, changes: Changes, rows: dict[int, dict[str, list[bytes | None]]], columns: dict[int, set[str]]
-    ) -> None:
+    def describe(self, changes: Changes, copies: list[_Found]) -> None:
+        rows: dict[int, dict[str, list[bytes | None]]] = defaultdict(dict)
+        columns: dict[int, set[str]] = defaultdict(set)
+        for copy in copies:
+            rows[copy.oid][copy.position] = copy.label
+            columns[copy.oid].add(copy.column)
         places = []
         for oid, found in rows.items():
             name = self._tables[oid].name
@@ -133,10 +149,9 @@ class _Search:
             if any(labels):
                 changes.notes.append(f"Examples in {name}: {'; '.join(labels)}.")
         later = "" if self._first_xid is None else ", written after the mistake"
-        changes.warnings.append(
-            f"The mistake's wrong values are also in {join_names(places)}{later}. The repair does not change "
-            "copied values, so correct them in the application."
-        )
+        message = f"The mistake's wrong values are also in {join_names(places)}{later}."
+        names = [self._tables[oid].name for oid in rows]
+        changes.risks.append(FoundRisk("copied-values", message, names, sum(map(len, rows.values()))))
 
     def _label_columns(self, oid: int) -> list[str]:
         return [*self._key_columns(oid), *title_columns(tuple(self._tables[oid].texts))[:1]]
@@ -164,7 +179,7 @@ class _Search:
                 yield _Copy(original, name)
 
     def _copies_query(self, staged: Staged, path: list[Step], copies: list[_Copy]) -> str:
-        """Return a query for the rows with a wrong value: their positions, copies' indexes and labels."""
+        """Return a query for the rows with a wrong value: their copies' indexes, and `_Found`."""
         joins = ""
         alias = "n"
         for number, (start, end) in enumerate(path):
@@ -176,17 +191,20 @@ class _Search:
         cases = [f"WHEN {_holds_copy(staged, alias, copy)} THEN {at}" for at, copy in enumerate(copies)]
         which = f"CASE {' '.join(cases)} END"
         conditions = [f"{which} IS NOT NULL", f"NOT {same_text('o', 'n', [copies[0].original])}"]
+        is_later = "true"
         if self._first_xid is not None:
-            conditions.append(f"age({alias}.xmin) < age('{self._first_xid}'::xid)")
+            is_later = f"age({alias}.xmin) < age('{self._first_xid}'::xid)"
+            conditions.append(f"age({alias}.xmin) - age('{self._first_xid}'::xid)::bigint < {MAX_OPEN_XIDS}")
         if own := self._staged.get(oid):  # What the mistake itself wrote there is repaired.
             conditions.append(f"NOT EXISTS (SELECT FROM {own.new} w WHERE {own.live.same_key('w', alias)})")
         position = f"({alias}.tableoid, {alias}.ctid)::text"
-        return f"""SELECT {position}, {which}, {sample_values(alias, self._label_columns(oid))}::bytea[]
+        return f"""SELECT {which}, {position}, {sample_values(alias, self._label_columns(oid))}::bytea[],
+                {alias}.xmin::text::bigint, {is_later}
             FROM {staged.pairs} {joins} WHERE {" AND ".join(conditions)} LIMIT {MAX_ROWS}"""
 
-    def count_warnings(self) -> Iterator[str]:
-        """Warn of a parent's column such as num_issues, if it will not count the issues that come back."""
-        found = []
+    def add_counts(self, changes: Changes) -> None:
+        """Report a parent's column such as num_issues, if it will not count the issues that come back."""
+        unchecked = []
         for child, parent in self._links.references:
             staged = self._staged.get(child.table)
             if not (staged and staged.has_inserts and set(child.columns) <= set(staged.names)):
@@ -197,13 +215,17 @@ class _Search:
             for name in self._unrepaired_counts(staged, parent.table):
                 rows = self._queries.fetch(_miscounted_query(staged, child, table, parent, name))
                 if rows is None:
-                    found.append(f"{table.name}.{name}")
-                elif rows[0][0]:
-                    found.append(f"{table.name}.{name} in {pluralize(rows[0][0], 'row')}")
-        if found:
-            yield (
-                f"This repair does not change {format_names(found)}, which may count the returning rows. If "
-                "the application has counted them since the mistake, let it count again."
+                    unchecked.append(f"{table.name}.{name}")
+                elif wrong := rows[0][0]:
+                    message = (
+                        f"This repair does not change {table.name}.{name} in {pluralize(wrong, 'row')}, "
+                        "which does not count the returning rows."
+                    )
+                    changes.risks.append(FoundRisk("stale-counts", message, [table.name], wrong))
+        if unchecked:
+            changes.unchecked.append(
+                f"This repair does not change {format_names(unchecked)}, which may count the returning rows. "
+                "If the application has counted them since the mistake, let it count again."
             )
 
     def _unrepaired_counts(self, child: Staged, oid: int) -> Iterator[str]:

@@ -13,6 +13,7 @@ from itertools import product
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.changes import PARTS, Changes, ReissuedKeys, rows_file
+from jobs.repair.engine.model.conventions import bookkeeping_of
 from jobs.repair.engine.staging.staged import COPY_BYTES, Staged, set_conflict
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Description, Reference, as_text, qualified, same_text
@@ -26,18 +27,28 @@ from pgbr.util.text import quote_identifier
 
 MIN_ROWS = 10  # Fewer may all differ by chance, as in a column with a status.
 MAX_ROWS_READ = 10_000
+MAX_COMPARED_COLUMNS = 40
 MAX_WHOLE_BYTES = 8 * 2**20  # Of a larger file of digests, only those that the changes need are loaded.
 MAX_NUMBERS = 1_000_000  # They take about 80 MB of the worker's memory.
 NUMBER = re.compile(rb"0*([0-9]{1,30})")  # 42 in INV-0042
 
 
 def identifying_columns(
-    session: Session, live: Description, key: SequenceColumn, old_rows: str, names: Sequence[str]
+    session: Session,
+    live: Description,
+    key: SequenceColumn,
+    old_rows: str,
+    names: Sequence[str],
+    *,
+    needs_difference: bool = False,
 ) -> list[list[int]]:
     """Return the groups of columns by their numbers. `old_rows` is a subquery with the columns `names`.
 
     A column identifies a row if it is unique, or if its old values all differ. One timestamp or UUID is
     enough. Texts can be equal by chance, so all must be. Those that are made from the key never count.
+
+    If only a difference suggests another row, less is enough: any one such text, all texts together, or all
+    columns but one. A row that was only renamed or edited then stays the same row.
     """
     unique = [index.expressions for index in catalog.unique_indexes(session, live.table)]
     groups = [[column.number for column in live.columns if column.name in names]]
@@ -59,7 +70,16 @@ def identifying_columns(
             groups.append([column.number])
         elif not is_from_key:
             texts.append(column.number)
+    if needs_difference:
+        return [*groups, *([number] for number in texts), *_groups_of_edited_rows(live, names)]
     return [*groups, texts] if texts else groups
+
+
+def _groups_of_edited_rows(live: Description, names: Sequence[str]) -> list[list[int]]:
+    columns = [one for one in live.columns if one.name in names and not bookkeeping_of(one.name)]
+    numbers = [column.number for column in columns][:MAX_COMPARED_COLUMNS]
+    texts = [column.number for column in columns if column.collate and not column.has_default]
+    return [texts, *([other for other in numbers if other != number] for number in numbers)]
 
 
 def digests(live: Description, groups: list[list[int]], alias: str) -> str:

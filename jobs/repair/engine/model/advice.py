@@ -37,7 +37,7 @@ INSTEAD_OF_SKIPPING = "Instead, correct these rows in the application, or first 
 KEEP_BOOKKEEPING = "Keep the later value of {}, which only records the row's last change."
 PASSING = "Such rows were deleted within seconds and no table refers to them, as with a session."
 # These conflicts concern rows that the mistake inserted, so skipping them leaves no old row missing.
-OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.REFERRED_TO)
+OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.KEY_EDITED, reasons.REFERRED_TO)
 
 
 @dataclass(frozen=True)

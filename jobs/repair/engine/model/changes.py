@@ -15,7 +15,8 @@ split these changes by transaction.
 - "own_old" and "own_new" have the form of "old" and "new".
 
 Two more can have rows that are not reverted: "staying" has inserted rows to show, and "displaced" has the
-old rows of an emptied table that a condition left out.
+old rows of an emptied table that a condition left out. For a table without a key, "doubled" has the numbers
+of the inserted rows that are identical to an old one.
 """
 
 from __future__ import annotations
@@ -28,10 +29,11 @@ from typing import Any, Literal
 
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
 from jobs.restore.tables.journal import SequencePosition
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 Side = Literal["old", "new"]
-Part = Side | Literal["mixed", "commits", "own_old", "own_new", "staying", "displaced"]
+Part = Side | Literal["mixed", "commits", "own_old", "own_new", "staying", "displaced", "doubled"]
 SIDES: tuple[Side, ...] = ("old", "new")
 OWN_PARTS: dict[Side, Part] = {"old": "own_old", "new": "own_new"}
 PARTS: tuple[Part, ...] = (*SIDES, "mixed", "commits", *OWN_PARTS.values())
@@ -56,7 +58,7 @@ class DroppedColumn:
     """A column to create again. `collation` is a quoted name, or "" for the type's own.
 
     `statements` run once it has its values, and restore its default, constraints, indexes and so on. One that
-    fails causes a warning.
+    fails leaves the job unfinished.
     """
 
     name: str
@@ -126,7 +128,7 @@ class ReissuedKeys:
 
     Unless the table `was_truncated`, that holds only up to the sequence's present position, or up to one that
     it had `reached`. With `groups`, there is a file of digests, as `jobs.repair.engine.keys.reissued_keys`
-    describes.
+    describes. With `needs_difference`, nothing but the rows' values suggests a reuse.
     """
 
     oid: int
@@ -135,6 +137,7 @@ class ReissuedKeys:
     reason: str
     groups: list[list[int]] = field(default_factory=list)
     reached: int = 0
+    needs_difference: bool = False
 
     def path(self, folder: Path) -> Path:
         return folder / f"{self.oid}.digests"
@@ -152,7 +155,8 @@ class Changes:
     time when the rows were read. `issued` has the highest number that a sequence had passed, if that is
     known. Each job finds it again, so it is not loaded. `commit_times` are those of reverted transactions, in
     ISO format. `deleted_soon` counts, by a table's OID, the updated rows that a nearby transaction then
-    deleted.
+    deleted. `xids` are the IDs of the reverted transactions and their subtransactions, and `has_ddl` says
+    that they changed definitions. `unchecked` describes the harms that pgbr could not check for.
     """
 
     folder: Path
@@ -174,6 +178,10 @@ class Changes:
     commit_times: list[str] = field(default_factory=list)
     nearby_values: list[NearbyValues] = field(default_factory=list, repr=False)
     deleted_soon: dict[int, int] = field(default_factory=dict)
+    xids: list[int] = field(default_factory=list)
+    has_ddl: bool = False
+    risks: list[FoundRisk] = field(default_factory=list)
+    unchecked: list[str] = field(default_factory=list)
 
     @property
     def is_set(self) -> bool:
@@ -208,6 +216,10 @@ class Changes:
             commit_times=values["commit_times"],
             nearby_values=[NearbyValues(**one) for one in values["nearby_values"]],
             deleted_soon={int(oid): rows for oid, rows in values["deleted_soon"].items()},
+            xids=values.get("xids", []),
+            has_ddl=values.get("has_ddl", False),
+            risks=[FoundRisk.from_dict(one) for one in values.get("risks", [])],
+            unchecked=values.get("unchecked", []),
         )
 
 

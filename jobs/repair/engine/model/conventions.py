@@ -82,6 +82,13 @@ SECRET_IN_TABLE = ("key", "value", "digest", "hash", "session_id")
 # A person's title is a job or a salutation.
 SURNAME = re.compile("(last|family|sur)_?name", re.IGNORECASE)
 PERSON_TITLES = ("(full_?|display_?)?name", "user_?name|login|email", SURNAME.pattern)
+# The tables in which frameworks record the schema migrations that have run.
+MIGRATION_TABLES = frozenset({
+    "__diesel_schema_migrations", "__drizzle_migrations", "__EFMigrationsHistory", "_prisma_migrations",
+    "_sqlx_migrations", "alembic_version", "databasechangelog", "django_migrations",
+    "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
+    "migrations", "schema_migrations", "SequelizeMeta",
+})  # fmt: skip
 COUNT = re.compile(r"num_.+|numchild(ren)?|num[A-Z].*|(.+_)?count|.+Count")
 
 

@@ -19,6 +19,8 @@ DELETED_LATER = "deleted later"
 NOT_FOUND = "changed or deleted later"
 REWRITTEN = "inserted, and changed later in {}"
 MOVED = "inserted, and moved to another partition later"
+KEY_EDITED = "inserted, and given another key later"
+REINSERTED = "a row with the same values was inserted later"
 PARTLY_BACK = "a related row is already back, so its numbers may have been corrected"
 REUSED_KEY = "another row may have taken its key"
 VIOLATION = 'would violate the constraint "{}"'
@@ -57,6 +59,11 @@ REMEDIES = {
     DELETED_LATER: Remedy("If that delete was a mistake too, revert it first."),
     REWRITTEN: DELETE,
     MOVED: DELETE,
+    KEY_EDITED: DELETE,
+    REINSERTED: Remedy(
+        "If the later rows are different ones, bring these back with `--allow-duplicates`.",
+        "Otherwise, skip them, because they are already back.",
+    ),
     PARTLY_BACK: Remedy("Recount their numbers after the repair.", "Skip these rows until then."),
     REUSED_KEY: TRUST,
     PARENT_REUSED: TRUST,
@@ -76,6 +83,7 @@ CHOICES = {
     PARENT_REUSED: "trust_keys",
     EDITED_AND_DELETED: "discard_edits",
     OVERLAP: "allow_overlaps",
+    REINSERTED: "allow_duplicates",
 }
 INTERLEAVED_TEMPLATES = (INTERLEAVED, BOTH_CHANGED, EDITED_AND_DELETED)
 

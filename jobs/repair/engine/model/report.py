@@ -12,6 +12,7 @@ from typing import Any
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.conventions import title_columns
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
+from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import FailedAtTarget
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
 
@@ -235,7 +236,8 @@ class RepairReport:
     rows, its inserted rows, or the updates of one column. Unlike groups, parts are listed even if
     `Policy.groups` leaves them out.
 
-    `outline` has the tables with parents first. Earlier releases recorded none.
+    `outline` has the tables with parents first. Earlier releases recorded none. `risks` can have several of
+    one name.
 
     Only `samples`, `common_values`, `notes`, `nearby_values` and `skipped` contain row values.
     """
@@ -264,6 +266,23 @@ class RepairReport:
     dependent: list[str] = field(default_factory=list)
     outline: list[TableOutline] = field(default_factory=list, compare=False)
     nearby_values: list[NearbyValues] = field(default_factory=list, repr=False)
+    risks: list[FoundRisk] = field(default_factory=list)
+
+    @property
+    def merged_risks(self) -> list[FoundRisk]:
+        """The risks with one entry for each name, as a job records them."""
+        merged: dict[str, FoundRisk] = {}
+        for risk in self.risks:
+            earlier = merged.get(risk.name) or FoundRisk(risk.name, "")
+            remedy = earlier.remedy if risk.remedy in earlier.remedy else f"{earlier.remedy} {risk.remedy}"
+            merged[risk.name] = replace(
+                risk,
+                message=f"{earlier.message} {risk.message}".strip(),
+                objects=list(dict.fromkeys([*earlier.objects, *risk.objects])),
+                count=earlier.count + risk.count,
+                remedy=remedy.strip(),
+            )
+        return list(merged.values())
 
     @property
     def has_changes(self) -> bool:

@@ -10,7 +10,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.planning import trees, violations
-from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, has_rows
+from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, has_rows, number_list
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import (
     CASCADE,
@@ -177,6 +177,11 @@ class _Round:
             rules += self.unique_rules(staged, index)
             if staged.has_repeated_keys and index == staged.live.identity:
                 rules.append((staged, reasons.TAKEN.format(index.name), self._sharing_live_rows(staged)))
+        for staged in self.tables.values():
+            if staged.reinserted and self.number == 1:
+                numbers = number_list(staged.reinserted)
+                rows = f"SELECT pgbr_n FROM {staged.planned('insert')} p WHERE pgbr_n IN ({numbers})"
+                rules.append((staged, reasons.REINSERTED, rows))
         for key in references:
             rules += self.child_rules(key)
             rules += self.parent_rules(key)

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from jobs.repair.engine.model.later_writes import LaterReader, without_wal
+
 if TYPE_CHECKING:
     from jobs.repair.engine.planning.selecting import Selector
 
@@ -47,6 +49,9 @@ CHOICES = {
         "allow-overlaps", "Allow overlaps in trees",
         "The rows come back, and later numbers of a nested set are kept. The application must rebuild the "
         "tree. Until then, a node can seem to have another's children."),
+    "allow_duplicates": Choice(
+        "allow-duplicates", "Allow duplicates",
+        "Deleted rows come back even if rows with the same values were inserted later under other keys."),
     "keep_tables": Choice(
         "keep-table", "Tables to keep", "Tables that are not changed, such as an audit log.", "PATTERN"),
     "keep_columns": Choice(
@@ -76,7 +81,7 @@ class Policy:
     `keep_tables` are patterns of tables that are not changed, such as an audit log. `keep_columns` name
     columns as [TABLE.]COLUMN, in which a later write is kept and is no conflict. `keep_bookkeeping` adds
     those that `column_roles` finds, such as updated_at, and skips the conflicts that are `is_passing`.
-    `allow_overlaps` is explained in `trees`.
+    `allow_overlaps` is explained in `trees`, and `allow_duplicates` turns `reinserted` off.
     `adjust_columns` name counters, from whose current value the mistake's difference is taken back. `groups`
     are the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the
     same key are the same row even in a table that was emptied. `map_columns` are [TABLE.]OLD=NEW,
@@ -86,13 +91,16 @@ class Policy:
     The worker adds the fields that are no choices. `repaired_before` has, by table, a job that may have
     reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the
     selections that the source has not, and `can_adjust` says that the source shows a counter's difference.
-    `first_xid` is the first of the reverted transactions, if the source has any.
+    `first_xid` is the first of the reverted transactions, if the source has any, and `read_later` reads the
+    WAL after them. The source `includes_trigger_writes` if it has whole transactions, and `compares_updates`
+    if it has all updates of the selected tables.
     """
 
     skip_conflicts: bool = False
     trust_keys: bool = False
     keep_bookkeeping: bool = False
     allow_overlaps: bool = False
+    allow_duplicates: bool = False
     keep_tables: tuple[str, ...] = ()
     keep_columns: tuple[str, ...] = ()
     discard_edits: tuple[str, ...] = ()
@@ -104,6 +112,9 @@ class Policy:
     selector: Selector | None = None
     can_adjust: bool = True
     first_xid: int | None = None
+    read_later: LaterReader = without_wal
+    includes_trigger_writes: bool = True
+    compares_updates: bool = False
 
     @classmethod
     def from_dict(cls, values: Mapping[str, Any]) -> Policy:

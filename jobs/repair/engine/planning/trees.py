@@ -13,16 +13,16 @@ from psycopg import sql
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.conventions import Tree, tree_among
+from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning import violations
 from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, has_rows
 from jobs.repair.engine.tables.catalog import as_text, column_list, same_text, text_array
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
-
-REBUILD = "The application must rebuild the tree. Until then, a node can seem to have another's children."
 
 
 def moved_tree(staged: Staged) -> Tree | None:
@@ -56,8 +56,8 @@ def include_renumbered(session: Session, staged: Staged, tree: Tree) -> None:
         AND EXISTS (SELECT FROM {staged.plan} WHERE pgbr_conflict = {reason})""")
 
 
-def warnings(session: Session, tables: Sequence[Staged]) -> Iterator[str]:
-    """Yield the warnings about the trees that overlap after the finished plans."""
+def check_results(session: Session, tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:
+    """Add a risk for each tree that overlaps after the finished plans, and yield what is unchecked."""
     unchecked = []
     for staged in tables:
         tree = moved_tree(staged)
@@ -70,7 +70,8 @@ def warnings(session: Session, tables: Sequence[Staged]) -> Iterator[str]:
             continue
         if has_rows(session, f"({_broken(staged, tree, moves)}) AS scopes"):
             bounds = f"{tree.left} and {tree.right}"
-            yield f"After this repair, rows of {staged.live.name} overlap in {bounds}. {REBUILD}"
+            message = f"After this repair, rows of {staged.live.name} overlap in {bounds}."
+            report.risks.append(FoundRisk("overlapping-tree", message, [staged.live.name], accepted=True))
         else:
             unchecked.append(staged.live.name)
     if unchecked:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from psycopg import sql
 
 from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
+from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.engine.staging.fit import Fit
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
 from jobs.repair.engine.tables.column_types import is_number
@@ -72,6 +73,7 @@ class Staged:
     - `first_values` has SQL for the values that a later column has until it is edited, if those are known.
     - `unknown_columns` get their values only from the INSERT, as from nextval().
     - It `has_repeated_keys` if its rows are older than the key, and some of them share one.
+    - `evidence` sets `later` and the numbers of the `reinserted` rows. `last_copies` creates `doubled`.
     """
 
     index: int
@@ -104,6 +106,8 @@ class Staged:
     first_values: dict[str, list[str]] = field(default_factory=dict)
     unknown_columns: set[str] = field(default_factory=set)
     has_repeated_keys: bool = False
+    later: LaterWrites = field(default_factory=LaterWrites)
+    reinserted: list[int] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         """Name the temporary tables."""
@@ -118,6 +122,7 @@ class Staged:
         self.similar = f"pg_temp.pgbr_similar_{self.index}"
         self.unselected = f"pg_temp.pgbr_unselected_{self.index}"
         self.displaced = f"pg_temp.pgbr_displaced_{self.index}"
+        self.doubled = f"pg_temp.pgbr_doubled_{self.index}"
         self.written = f"pg_temp.pgbr_written_{self.index}"
 
     @property
@@ -265,6 +270,12 @@ def column_definition(staged: Staged, column: LiveColumn) -> str:
 def set_conflict(reason: str) -> str:
     """Return the assignments that give a row of the plan a conflict before the first round of checks."""
     return f"pgbr_conflict = {sql.quote(reason)}, pgbr_round = 0"
+
+
+def number_list(numbers: Iterable[int]) -> str:
+    """Return a query with a row for each number."""
+    listed = ",".join(map(str, numbers))
+    return f"SELECT unnest('{{{listed}}}'::bigint[])"
 
 
 def has_rows(session: Session, rows: str) -> bool:

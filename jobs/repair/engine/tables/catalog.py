@@ -281,6 +281,12 @@ def key_without_partitioning(session: Session, live: Description) -> list[str]:
     return [name for name in live.key if name not in partitioning]
 
 
+def filenodes_of(session: Session, oids: list[int]) -> list[int]:
+    """Return the numbers of the files of these tables and their partitions."""
+    query = f"SELECT relfilenode::bigint FROM pg_class WHERE {ROOT.format('oid')} = ANY (%s::oid[])"
+    return [filenode for (filenode,) in session.execute(query, [oids])]
+
+
 def stored_defaults(session: Session, oids: list[int], name: str) -> tuple[list[str], bool]:
     """Return the literals that ADD COLUMN gave the rows of these tables, and whether one was rewritten."""
     ((literals, was_rewritten),) = session.execute(STORED_DEFAULTS, [oids, name])

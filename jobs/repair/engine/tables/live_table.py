@@ -10,6 +10,7 @@ from jobs.repair.engine.tables.catalog import Description, references
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
+from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
@@ -77,12 +78,11 @@ def delete_rows_without_partition(session: Session, live: Description, rows: str
     return session.execute(statement.encode()).rowcount
 
 
-def partition_warnings(live: Description, skipped: int) -> Iterator[str]:
+def partition_risks(live: Description, skipped: int) -> Iterator[FoundRisk]:
     if skipped:
-        yield (
-            f"{live.name} has no partition for {pluralize(skipped, 'missing row')}, which the repair skips. "
-            "To bring back a dropped partition, restore it as a table."
-        )
+        rows = pluralize(skipped, "missing row")
+        message = f"{live.name} has no partition for {rows}, which the repair skips."
+        yield FoundRisk("missing-partition", message, [live.name], skipped)
 
 
 def write_changes(session: Session, query: str, path: Path) -> None:

@@ -10,6 +10,7 @@ from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.errors import error_without_values
 from jobs.restore.tables.foreign_keys import incoming_keys
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
@@ -20,11 +21,12 @@ def add_missing(session: Session, staged: Staged) -> None:
         session.execute(f"ALTER TABLE {staged.live.quoted} ADD COLUMN {definition}")
 
 
-def complete_added(session: Session, staged: Staged) -> Iterator[str]:
-    """Restore the defaults, constraints and indexes of the added columns, and yield warnings."""
+def complete_added(session: Session, staged: Staged) -> Iterator[FoundRisk]:
+    """Restore the defaults, constraints and indexes of the added columns, and yield those that fail."""
     for statement in dict.fromkeys(one for column in staged.missing for one in column.statements):
         if reason := _attempt(session, statement):
-            yield f"This statement for an added column failed ({reason}): {statement.strip()}"
+            message = f"This statement for an added column failed ({reason}): {statement.strip()}"
+            yield FoundRisk("incomplete-column", message, [staged.live.name])
 
 
 def allow_nulls(session: Session, staged: Staged) -> None:

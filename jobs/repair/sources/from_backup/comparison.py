@@ -250,18 +250,17 @@ class _TableComparer:
     def _record_reissued(self, key: SequenceColumn, reissued: ReissuedKeys) -> str:
         """Record the keys that were issued again, and return the condition that `live` has reused one."""
         has_reused_key = f"{key.number('old')} > {reissued.after}"
-        path = reissued.path(self.changes.folder)
         try:
-            groups = self._write_digests(key, has_reused_key, path)
+            groups = self._write_digests(key, has_reused_key, reissued)
         except UNREADABLE:
-            path.unlink(missing_ok=True)
+            reissued.path(self.changes.folder).unlink(missing_ok=True)
             self.changes.reissued.append(reissued)
             return has_reused_key
         self.changes.reissued.append(replace(reissued, groups=groups))
         old, live = (digests(self.live, groups, alias) for alias in ("old", "live"))
         return f"{has_reused_key} AND NOT {old} && {live}"
 
-    def _write_digests(self, key: SequenceColumn, condition: str, path: Path) -> list[list[int]]:
+    def _write_digests(self, key: SequenceColumn, condition: str, reissued: ReissuedKeys) -> list[list[int]]:
         """Write the digests of the old rows that meet a condition, and return their groups of columns."""
         names = [name for name, column in self.table.types.items() if column.number]
         groups: list[list[int]] = []
@@ -269,14 +268,16 @@ class _TableComparer:
             for batch in batches:
                 rows = batch.typed(self.table)
                 with self.session.transaction(force_rollback=True):
-                    groups = groups or identifying_columns(self.session, self.live, key, rows, names)
+                    groups = groups or identifying_columns(
+                        self.session, self.live, key, rows, names, needs_difference=reissued.needs_difference
+                    )
                     # The old values must be read before the settings for writing them take effect.
                     self._run(
                         f"CREATE TEMPORARY TABLE pgbr_reissued AS SELECT * FROM {rows} old WHERE {condition}"
                     )
                     values = digests(self.live, groups, "old")
                     query = f"SELECT {key.number('old')}, {values} FROM pgbr_reissued old"
-                    live_table.write_changes(self.session, query, path)
+                    live_table.write_changes(self.session, query, reissued.path(self.changes.folder))
         return groups
 
     def _add_rows_with_taken_keys(self, has_reused_key: str, *, was_reset: bool) -> None:
@@ -303,7 +304,7 @@ class _TableComparer:
                 "updated` restores their old values."
             )
             if different > same:
-                self.warnings += self.doubts
+                self.changes.unchecked.extend(self.doubts)
 
     def _write_different_rows(self, condition: str) -> int:
         found = 0
@@ -323,7 +324,7 @@ class _TableComparer:
                         comparison.write_displaced_rows()
 
     def _finish_missing_rows(self, added: AddedRows) -> None:
-        self.warnings += live_table.partition_warnings(self.live, self.counts.without_partition)
+        self.changes.risks.extend(live_table.partition_risks(self.live, self.counts.without_partition))
         if self.counts.written:
             add_referring(
                 self.session, self.live, self.plan, self.changes, needs_keys=True, has_updates=False
@@ -337,7 +338,7 @@ class _TableComparer:
         if self.counts.written and was_reset:
             self.changes.emptied.append(self.table.changes.key)
         elif self.counts.written:
-            self.warnings += self.doubts
+            self.changes.unchecked.extend(self.doubts)
         if missing := self.counts.missing:
             self.warnings.append(
                 f"{self.live.name} lacks {pluralize(missing, 'row')} of the source. A repair without "

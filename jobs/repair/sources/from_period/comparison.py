@@ -71,7 +71,8 @@ def compare_period(
     for difference in differences:
         table, oid = difference.table, difference.table.live.table.oid
         with without_values(f"Comparing {table.live.name}"):
-            equal = loader.load(table, plan.later_parts[oid], whole=oid in parents)
+            needs_originals = "inserted" in kinds and not table.live.key
+            equal = loader.load(table, plan.later_parts[oid], whole=oid in parents or needs_originals)
             difference.pair(loader.old.name(table), loader.new.name(table))
             facts = history.facts_with_source(
                 session, table.live, changes, old.typed(table), table.parts, later_positions
@@ -100,10 +101,12 @@ def compare_period(
                     session, table.live, repair, changes, needs_keys=False, has_updates="updated" in kinds
                 )
                 skipped = live_table.delete_rows_without_partition(session, table.live, difference.old)
-                warnings += live_table.partition_warnings(table.live, skipped)
+                changes.risks.extend(live_table.partition_risks(table.live, skipped))
                 difference.write_remaining_inserts(rows_file(folder, index, "staying"))
             if repair.narrowings and table.changes.key in changes.emptied:
                 difference.write_displaced_rows(rows_file(folder, index, "displaced"))
+            if "inserted" in kinds and not table.live.key:
+                difference.write_doubled_rows(rows_file(folder, index, "doubled"))
             difference.write(folder, index, reverted)
     warnings += first_of(other_kinds, MAX_TABLE_WARNINGS, "Further tables with such rows: {}.")
     warnings += loader.warnings
@@ -156,7 +159,7 @@ class _Difference:
         if not (was_reset or lost_most_rows(counts["deleted"], unchanged, counts["updated"])):
             if counts["updated"] > unchanged:
                 pairs = f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
-                changes.warnings.extend(doubts(self.session, self.live, pairs, list(self.table.types)))
+                changes.unchecked.extend(doubts(self.session, self.live, pairs, list(self.table.types)))
             return
         replaces_rows = {"deleted", "inserted"}.issubset(kinds)
         if replaces_rows or "updated" not in kinds:
@@ -220,6 +223,13 @@ class _Difference:
         query = f"""SELECT pgbr_n, {", ".join(qualified("n", names))} FROM {self.new} n
             WHERE pgbr_n >= {UNPAIRED} AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = n.pgbr_n)
             LIMIT {remaining_inserts.MAX_ROWS}"""
+        live_table.write_changes(self.session, query, path)
+
+    def write_doubled_rows(self, path: Path) -> None:
+        """Write the numbers of the inserted rows that are identical to an old one."""
+        text = as_text("r", list(self.table.types))
+        query = f"""SELECT pgbr_n FROM {self.new} r
+            WHERE pgbr_n >= {UNPAIRED} AND {text} IN (SELECT {text} FROM {self.old} r)"""
         live_table.write_changes(self.session, query, path)
 
     def write_displaced_rows(self, path: Path) -> None:

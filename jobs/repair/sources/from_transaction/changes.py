@@ -75,6 +75,8 @@ def transaction_changes(
             found = _find_rows(selected, target, replay_reason, on_replay, progress, control)
             changes = found.to_changes(selected.warnings)
         changes.commit_times.extend(commit.time.isoformat() for commit in selected.commits)
+        for commit in selected.commits:
+            changes.xids.extend(commit.xids)
         _add_unselected(changes, selected, found, control)
         changes.save()
     return changes
@@ -115,4 +117,4 @@ def _add_unselected(changes: Changes, selected: Selected, found: FoundRows, cont
     except (ServiceError, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
         control.check()
         # The count also reads WAL that the revert does not need.
-        changes.warnings.append(f"pgbr could not look for similar changes that are not selected. {error}")
+        changes.unchecked.append(f"pgbr could not look for similar changes that are not selected. {error}")

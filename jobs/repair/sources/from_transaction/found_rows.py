@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 from collections import defaultdict
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -63,14 +62,6 @@ class FoundRows:
             known.partitions.append(relation)
         return known
 
-    def warnings(self) -> Iterator[str]:
-        """Yield what the revert does not take back."""
-        if self.unlogged:
-            yield (
-                "The WAL does not contain the rows of unlogged tables, so any changes that the transaction "
-                f"made to {format_names(self.unlogged)} are not reverted."
-            )
-
     def to_changes(self, warnings: list[str]) -> Changes:
         """Give the files their final names. Raise `Irreversible` if there are no rows."""
         if not self.tables:
@@ -85,8 +76,13 @@ class FoundRows:
                 with suppress(FileNotFoundError):
                     self.path(oid, part).rename(rows_file(self.folder, index, part))
         sequences = [SequencePosition(key, value, is_called=True) for key, value in self.last_values.items()]
-        warnings = [*warnings, *self.warnings()]
-        return Changes(self.folder, tables, self.encoding, sequences, warnings, estimated=self.estimated)
+        changes = Changes(self.folder, tables, self.encoding, sequences, warnings, estimated=self.estimated)
+        if self.unlogged:
+            changes.unchecked.append(
+                "The WAL does not contain the rows of unlogged tables, so any changes that the transaction "
+                f"made to {format_names(self.unlogged)} are not reverted."
+            )
+        return changes
 
 
 def with_parents(session: Session, tables: list[int]) -> list[int]:

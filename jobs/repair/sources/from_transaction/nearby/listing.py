@@ -99,7 +99,7 @@ class NearbyReader:
             )
         except (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
             self._control.check()
-            changes.warnings.append(f"pgbr could not look for other transactions of this action. {error}")
+            changes.unchecked.append(f"pgbr could not look for other transactions of this action. {error}")
         changes.save()
         return changes
 

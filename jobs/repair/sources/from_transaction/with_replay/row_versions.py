@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -32,6 +33,7 @@ from jobs.repair.sources.from_transaction.refusals import LARGE_OBJECTS, PARTITI
 from jobs.repair.sources.from_transaction.selected import Selected
 from jobs.repair.sources.from_transaction.with_replay import catalogs, whole_tables
 from jobs.repair.sources.from_transaction.with_replay.whole_tables import WholeTable
+from jobs.risks.found import FoundRisk
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -140,7 +142,17 @@ class RowReader(FoundRows):
         changes = super().to_changes(warnings)
         changes.restarted.extend(sorted(self.restarted))
         changes.emptied.extend(self._renumbered_tables())
-        return changes
+        if self._views:
+            message = f"These materialized views show the mistake: {format_names(self._views)}."
+            changes.risks.append(FoundRisk("stale-views", message, sorted(self._views)))
+        old, new = self._digests["old"], self._digests["new"]
+        changed = {label for label in old.keys() | new.keys() if old[label] != new[label]}
+        if changed:
+            names = join_names(sorted(changed - {""}), MAX_DEFINITIONS_SHOWN) or "comments or other settings"
+            changes.warnings.append(
+                f"Only rows are reverted. These changed definitions stay as they are: {names}."
+            )
+        return replace(changes, has_ddl=bool(changed))
 
     def _renumbered_tables(self) -> Iterator[RelationKey]:
         """Yield the tables whose sequence the transaction restarted or created again."""
@@ -149,15 +161,6 @@ class RowReader(FoundRows):
             is_rewritten = oid in self._whole and table.oid == oid
             if oid in self._renumbered and not is_rewritten:
                 yield table.key
-
-    def warnings(self) -> Iterator[str]:
-        old, new = self._digests["old"], self._digests["new"]
-        if changed := {label for label in old.keys() | new.keys() if old[label] != new[label]}:
-            names = join_names(sorted(changed - {""}), MAX_DEFINITIONS_SHOWN) or "comments or other settings"
-            yield f"Only rows are reverted. These changed definitions stay as they are: {names}."
-        if self._views:
-            yield f"Refresh these materialized views, which show the mistake: {format_names(self._views)}."
-        yield from super().warnings()
 
     def _read(self, session: Session, server: TemporaryServer, side: Side) -> None:
         values = {"xids": list(map(str, self.selected.commits[0].xids)), "files": list(self.selected.files)}

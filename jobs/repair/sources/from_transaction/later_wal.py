@@ -1,0 +1,113 @@
+"""Follow the rows that the reverted transactions inserted through the later WAL."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Generator, Iterable, Sequence
+from contextlib import closing
+from pathlib import Path
+
+from django.db import DatabaseError
+
+from jobs.errors import ServiceError
+from jobs.pitr.recovery.latest import wait_until_stored
+from jobs.pitr.recovery.route_records import find_start
+from jobs.pitr.transactions.scan import read_batches
+from jobs.repair.engine.model.changes import Changes
+from jobs.repair.engine.model.later_writes import LaterWrites
+from jobs.repair.orders.source import Transactions
+from jobs.repair.sources.from_transaction.selected import plan_routes
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
+from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.wal import control_records as records
+from pgbr.postgres.wal.heap import LoggedChange, changes_in
+from pgbr.postgres.wal.lsn import segment_start
+from pgbr.postgres.wal.row_counts import precedes
+from pgbr.postgres.wal.rows import data_of
+from pgbr.postgres.wal.walker import Batch, file_key, parsing
+from pgbr.storage.base import StoreError
+
+MAX_WAL_BYTES = 4 * 2**30
+MAX_ROWS = 200_000  # They take about 80 MB of the worker's memory.
+FINDINGS_FILE = "later.json"
+
+RowId = tuple[int, int]  # a file, and the hash of a row's data
+
+
+class LaterWal:
+    """The findings are kept with the changes, because a preview can be applied without the WAL's key."""
+
+    def __init__(
+        self, source: Transactions, keys: Sequence[str], changes: Changes, folder: Path, control: JobControl
+    ) -> None:
+        self._source = source
+        self._keys = keys
+        self._folder = folder
+        self._control = control
+        self._own = set(changes.xids)
+        self._path = changes.folder / FINDINGS_FILE
+        self._uncommitted: set[int] = set()
+        self._found = LaterWrites()
+        if self._path.exists():
+            self._found = LaterWrites(*map(set, json.loads(self._path.read_bytes())))
+        self.has_findings = False
+
+    def read(self, filenodes: Collection[int]) -> LaterWrites:
+        """Return what is known after reading as much of the WAL as possible. This is a `LaterReader`."""
+        files = {file_key(self._source.database_oid, filenode) for filenode in filenodes}
+        try:
+            with closing(self._batches()) as batches:
+                self._follow(changes_in(batches, files, self._folder, self._source.server.major or 0))
+        except (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError):
+            self._control.check()
+        findings = [sorted(numbers) for numbers in vars(self._found).values()]
+        self._path.write_text(json.dumps(findings), encoding="ascii")
+        self.has_findings = any(findings)
+        return self._found
+
+    def _batches(self) -> Generator[Batch, None, None]:
+        """Yield the WAL from a checkpoint before the transactions began, so that old rows can be read."""
+        server = self._source.server
+        first = self._source.ids[0]
+        wait_until_stored(server, is_running=False)
+        route = plan_routes(server, [first], self._keys, self._control)["old"]
+        redo = find_start(route, first.commit_lsn, self._folder, self._control, first.xid)
+        start = segment_start(redo, route.segment_bytes)
+        end = first.commit_lsn + MAX_WAL_BYTES
+        with closing(read_batches(server, first.timeline, start, end, self._keys, self._control)) as batches:
+            for batch in batches:
+                yield batch
+                self._note_commits(batch)
+
+    def _note_commits(self, batch: Batch) -> None:
+        first = self._source.ids[0]
+        major = self._source.server.major or 0
+        with parsing(batch):
+            for lsn, start, length, xid, kind, _ in batch.records:
+                if kind in records.COMMITS and lsn > first.commit_lsn:
+                    xids = records.read_ending(batch.data[start : start + length], xid, kind, major).xids
+                    self._uncommitted.difference_update(xids)
+                    self._found.open_xids.update(one for one in xids if precedes(one, first.xid))
+
+    def _follow(self, changes: Iterable[LoggedChange]) -> None:
+        """Recognize each version of an inserted row by its data, which includes its key."""
+        numbers: dict[RowId, list[int]] = defaultdict(list)
+        events: list[tuple[int, list[int], set[int]]] = []
+        for change in changes:
+            known = numbers.get((change.file, hash(data_of(change.old))), []) if change.old else []
+            if change.xid in self._own:
+                # A change has the LSN of its first step as its number.
+                if change.new and (known or change.old == b"") and len(numbers) < MAX_ROWS:
+                    numbers[change.file, hash(data_of(change.new))] += [*known[:1], change.lsn]
+            elif known:
+                outcome = self._found.deleted if change.new == b"" else self._found.updated
+                events.append((change.xid, known, outcome))
+                self._uncommitted.add(change.xid)
+                if change.new:
+                    numbers[change.file, hash(data_of(change.new))] = known
+        for xid, known, outcome in events:
+            if xid not in self._uncommitted:
+                outcome.update(known)
