@@ -145,8 +145,21 @@ class RepairCounts(BaseModel):
     outline: list[TableOutline] = Field([], description="The tables, with parents before their children.")
 
 
+class JobRisk(BaseModel):
+    """A harm that a job found. It stops the job or leaves it unfinished."""
+
+    name: str
+    effect: Literal["stops", "unfinished"]
+    message: str
+    objects: list[str] = Field(description="The tables or roles concerned.")
+    count: int
+    remedy: str
+    accepted: bool
+
+
 class UndoCounts(RepairCounts):
     warnings: list[str]
+    risks: list[JobRisk] = []
 
 
 class RepairSelection(BaseModel):
@@ -203,18 +216,6 @@ class SourceWrites(BaseModel):
     state: Literal["written", "unchanged", "unknown"]
     tables: list[str] = Field(description="The tables that are known to have changed.")
     message: str
-
-
-class JobRisk(BaseModel):
-    """A harm that a job found. It stops the job or leaves it unfinished."""
-
-    name: str
-    effect: Literal["stops", "unfinished"]
-    message: str
-    objects: list[str] = Field(description="The tables or roles concerned.")
-    count: int
-    remedy: str
-    accepted: bool
 
 
 class Job(BaseModel):

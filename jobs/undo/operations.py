@@ -51,10 +51,13 @@ from jobs.restore.undo_state import (
     restore_options,
     set_swap_flag,
 )
+from jobs.risks.found import FoundRisk
+from jobs.risks.risk import Effect
 from jobs.risks.table import accepted_risks, read_accepted
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import HandBack, JobFailed
 from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
+from jobs.runtime.risk_log import RiskLog
 from jobs.undo.kept_rows import drop_rows, switch_rows
 from jobs.undo.swap_risks import require_accepted
 from pgbr.crypto.fernet import CannotDecrypt
@@ -113,7 +116,7 @@ def undo(
     error, either nothing has changed or the next attempt detects the change.
 
     A repair is reversed only in the rows that it changed. If later writes conflict with that, this raises
-    `Conflict`, unless `skip_conflicts` or `keep_columns` leave them alone (see `Policy`). A swap raises it
+    `Conflict`, unless `skip_conflicts` or `keep_columns` leave them alone (see `Policy`). It also does
     for risks that are not in `accept`.
     """
     if row.kept_name is not None and row.undone_at is not None:
@@ -161,6 +164,7 @@ def _undo_or_redo(
         with limit as control, lock_job_target(row, control) as lock:
             _refuse_protected(lock, row.target_name, lock.inside)
             if row.uses_undo_tables:
+                control.risks = RiskLog(accepted)
                 switch_rows(lock, row, action, control, policy)
             else:
                 try:
@@ -217,7 +221,15 @@ def _reversal_message(row: RestoreJob, verb: str) -> str:
     tables = join_first(
         [str(table) for table in RepairReport.from_dict(result).tables], MAX_NAMES_SHOWN, "; "
     )
-    return " ".join([f"The repair of {row.target_name} was {verb} ({tables}).", *result["warnings"]])
+    left = [risk.text for risk in left_by_reversal(row)]
+    return " ".join([f"The repair of {row.target_name} was {verb} ({tables}).", *left, *result["warnings"]])
+
+
+def left_by_reversal(row: TargetJob) -> list[FoundRisk]:
+    """Return the damage that the last Undo or Redo of a repair has left."""
+    result = (row.repair or {}).get("undo") if isinstance(row, RestoreJob) else None
+    risks = map(FoundRisk.from_dict, (result or {}).get("risks", ()))
+    return [risk for risk in risks if risk.effect == Effect.UNFINISHED]
 
 
 def _scheduler_note(row: TargetJob) -> str:

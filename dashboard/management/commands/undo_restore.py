@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 
 from dashboard.management import text
 from dashboard.management.accepting import add_accept_option
-from dashboard.management.base import UserCommand, add_yes_option
+from dashboard.management.base import EXIT_UNFINISHED, UserCommand, add_yes_option
 from dashboard.management.ids import JOB_ID_HELP, resolve_id
 from jobs import services
 from jobs.history import listing
@@ -91,6 +91,8 @@ class Command(UserCommand):
             self.print_json(listing.find_job(user, row.id).as_dict())
         else:
             self.print_line(message)
+        if not (options["drop"] or all(risk.accepted for risk in operations.left_by_reversal(row))):
+            raise SystemExit(EXIT_UNFINISHED)
 
     def _list(self, user: User, *, as_json: bool) -> None:
         rows = operations.list_previous_databases(user)

@@ -19,7 +19,9 @@ from jobs.models import RestoreJob
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
 from jobs.repair.engine.planning.policy import CHOICES
+from jobs.risks.found import FoundRisk
 from jobs.undo import operations
+from jobs.undo.kept_rows import RisksNotAccepted
 from pgbr.util.text import pluralize
 
 
@@ -68,23 +70,25 @@ def reverse_view(
         return redirect(back)
     form = ConflictsForm(request.POST or None)
     asked, report = request.method == "POST", None
+    risks: list[FoundRisk] = []
     if asked and request.POST.get("word", "").strip() == row.target_name.strip() and form.is_valid():
         try:
             (operations.undo if is_undo else operations.redo)(
-                row, by=current_user(request), **form.cleaned_data
+                row, by=current_user(request), accept=request.POST.getlist("accept"), **form.cleaned_data
             )
+        except RisksNotAccepted as error:
+            risks = error.risks
         except USER_ERRORS as error:
             if not isinstance(error.__cause__, HasConflicts):
                 messages.error(request, with_labels(str(error), "repair"))
                 return redirect(back)
             report = error.__cause__.report
         else:
-            messages.success(
-                request, operations.undo_message(row) if is_undo else operations.redo_message(row)
-            )
+            notify = messages.warning if operations.left_by_reversal(row) else messages.success
+            notify(request, operations.undo_message(row) if is_undo else operations.redo_message(row))
             return redirect(back)
     form.offer_columns(report or RepairReport([]))
-    wrong = asked and report is None
+    wrong = asked and report is None and not risks
     return render_page(
         owner,
         request,
@@ -96,6 +100,7 @@ def reverse_view(
         until=format_expiry(row),
         form=form,
         report=report,
+        risks=risks,
         advice=report and Advice(report),
         has_choices=report is not None or any(bound.value() for bound in form),
         wrong=wrong,

@@ -197,6 +197,7 @@ def reverse_changes(
                     report.warnings.extend(columns.drop_emptied(session, staged))
         drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
+        report = _recorded(report, risks)
         saved, _ = _save(session, following, tables, kept, _timed(report, started), policy)
         sequences.advance(session, positions_to_reach(session, tables, positions, issued=positions))
         return saved
@@ -244,6 +245,7 @@ def _repair(
             return report, None
         journals.create_schema(session, journal)
         kept = _write(session, tables, references, report, journal, is_locked=is_locked)
+    report = _recorded(report, risks)
     _, oid = _save(session, journal, tables, kept, _timed(report, locked_at), policy)
     sequences.advance(session, _positions_to_reach(session, tables, changes))
     return _timed(report, locked_at), oid
@@ -253,6 +255,12 @@ def _decide(report: RepairReport, risks: RiskLog) -> None:
     """Raise `RiskStop` before anything is written, because no rollback takes back a sequence's advance."""
     risks.add(*(risk for risk in report.merged_risks if risk.stops))
     risks.decide()
+
+
+def _recorded(report: RepairReport, risks: RiskLog) -> RepairReport:
+    """Return the report with all risks of the job and their acceptance, which the journal must preserve."""
+    risks.add(*report.merged_risks)
+    return replace(report, risks=list(risks.found.values()))
 
 
 def _positions_to_reach(
@@ -430,7 +438,7 @@ def _save(
     ((xid,),) = session.execute("SELECT pg_current_xact_id()::xid::text::bigint")
     state = {
         "xid": xid,
-        "risks": [risk.as_dict() for risk in report.merged_risks],
+        "risks": [risk.as_dict() for risk in report.risks],
         "tables": [asdict(table) for table in kept],
         "keep_columns": sorted(set(policy.keep_columns)),
         "kept": [sorted(set(staged.kept)) for staged in tables],

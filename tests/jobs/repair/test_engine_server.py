@@ -9,6 +9,7 @@ import pytest
 from jobs.repair.engine import operations
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.risk_log import RiskLog
 from tests.jobs.repair.rows import on_14_and_18
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import SUPERUSER
@@ -164,7 +165,7 @@ def test_readers_continue_while_the_repair_is_uncommitted(shop):
     changes = shop.mistake("DELETE FROM parents WHERE uid = 1; UPDATE parents SET name = ''")
     with shop.connect() as session, shop.connect() as reader:
         operations.prepare_changes(
-            session, changes, shop.flags, operations.Policy(), "pgbr_undo_0123456789ab", reader
+            session, changes, shop.flags, operations.Policy(), "pgbr_undo_0123456789ab", reader, RiskLog()
         )
         reader.execute("SET lock_timeout = '2s'")
         assert reader.execute("SELECT count(*) FROM parents, children").fetchone() == (1,)

@@ -41,6 +41,12 @@ MISSES = {
 }
 # This bug runs the application's own DELETE, so a user who does not know its period reverts intended ones.
 LOOKS_INTENDED = "long-bug-deletes-rows"
+# Of the accidents that end with no wrong row, only these may meet a risk other than a conflict.
+WITH_RISKS: set[str] = set()
+HEADERS = (
+    "Accident", "Damaged", "Reported conflicts", "Wrong: conflict", "Wrong: touched", "Wrong: other",
+    "Other risks", "Ended as a plain success with wrong rows",
+)  # fmt: skip
 every_accident = pytest.mark.parametrize("accident", ACCIDENTS, ids=lambda accident: accident.name)
 
 
@@ -52,15 +58,22 @@ class Result:
     verdict: judge.Verdict
     extra: set[judge.Key]  # rows that the twin lacks
     needed_no_replay: bool
+    risks: set[str]  # apart from skipped conflicts
+    saw_plain_success: bool
 
     @property
     def wrong(self) -> set[judge.Key]:
         return self.verdict.contested | self.verdict.touched | self.verdict.other
 
+    @property
+    def is_silently_wrong(self) -> bool:
+        return self.saw_plain_success and bool(self.wrong)
+
     def __str__(self) -> str:
         wrong = (self.verdict.contested, self.verdict.touched, self.verdict.other)
         counts = [f"{count:,}" for count in (self.damaged, self.reported, *map(len, wrong))]
-        return f"| {' | '.join([self.name, *counts])} |"
+        told = [", ".join(sorted(self.risks)), "yes" if self.is_silently_wrong else ""]
+        return f"| {' | '.join([self.name, *counts, *told])} |"
 
 
 @pytest.fixture(scope="module")
@@ -72,8 +85,8 @@ def tables():
         exact = sum(not row.wrong for row in rows)
         print(f"\n\n{title}: {exact} of {len(rows)} end with no wrong row.\n")
         print(f"{sum(row.needed_no_replay for row in rows)} were reverted from the WAL alone.\n")
-        print("| Accident | Damaged | Reported conflicts | Wrong: conflict | Wrong: touched | Wrong: other |")
-        print("|---|--:|--:|--:|--:|--:|", *rows, sep="\n")
+        print(f"| {' | '.join(HEADERS)} |")
+        print("|---|--:|--:|--:|--:|--:|---|---|", *rows, sep="\n")
 
 
 @pytest.fixture
@@ -123,6 +136,8 @@ def assess(
         verdict,
         after.keys() - twin.keys(),
         user.needed_no_replay,
+        user.risks - {"skipped-conflicts"},
+        user.saw_plain_success,
     )
 
 
@@ -155,6 +170,8 @@ def check_from_symptom(accident: Accident, result: Result, user: User) -> None:
         assert {table for table, _ in result.wrong} == {"orders", "order_items"}
     else:
         check(accident, result, user)
+        assert not result.is_silently_wrong, str(result)
+    assert accident.name in {*MISSES, *WITH_RISKS} or not result.risks, str(result)
 
 
 @every_accident

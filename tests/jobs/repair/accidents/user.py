@@ -34,6 +34,7 @@ class User:
     conflicts: Counter[str] = field(default_factory=Counter)
     repairs: list[RestoreJob] = field(default_factory=list)
     previews: list[RestoreJob] = field(default_factory=list)
+    was_refused: bool = False
 
     @property
     def needed_no_replay(self) -> bool:
@@ -41,13 +42,24 @@ class User:
         records = [preview.repair for preview in self.previews]
         return bool(self.repairs) and all(one["transactions"] and not one["replay_notice"] for one in records)
 
+    @property
+    def risks(self) -> set[str]:
+        """The risks that the previews showed, or that the repairs recorded."""
+        return {risk["name"] for job in (*self.previews, *self.repairs) for risk in job.risks or ()}
+
+    @property
+    def saw_plain_success(self) -> bool:
+        """Whether pgbr repaired something, refused nothing at the end, and showed no risk."""
+        return bool(self.repairs) and not (self.was_refused or self.risks)
+
     def undo(self) -> None:
         for repair in reversed(self.repairs):
             if repair.kept_name:
-                self._run("undo_restore", str(repair.id), "--yes")
+                said = self.call("undo_restore", str(repair.id), *_accepting(repair), "--yes")
+                assert said.code == 0, said
 
     def _apply(self, preview: RestoreJob, choices: list[str]) -> None:
-        applied, said = self._job("--apply", str(preview.id), *choices, "--yes")
+        applied, said = self._job("--apply", str(preview.id), *choices, *_accepting(preview), "--yes")
         assert applied, said
         self.repairs.append(applied)
         self.previews.append(preview)
@@ -57,6 +69,7 @@ class User:
     def _preview(self, *arguments: str) -> tuple[RestoreJob | None, str]:
         preview, said = self._job(*arguments, "--preview")
         self.warnings += said
+        self.was_refused = preview is None
         return preview, " ".join(said)
 
     def _job(self, *arguments: str) -> tuple[RestoreJob | None, list[str]]:
@@ -67,7 +80,7 @@ class User:
         job = run_queued()
         if job.status != "completed":
             return None, [job.error]
-        return job, job.warnings
+        return job, [*job.warnings, *(risk.text for risk in job.found_risks)]
 
     def _run(self, *arguments: str, stdin: str = ""):
         said = self.call(*arguments, stdin=stdin)
@@ -167,6 +180,10 @@ class CloneUser(User):
         self._run("enqueue_backup", name)
         backup = base_backups.start_queued().result()
         assert backup.status == "completed", backup.error
+
+
+def _accepting(job: RestoreJob) -> list[str]:
+    return [f"--accept={risk.name}" for risk in job.found_risks]
 
 
 def _explains(change: Json, symptom: Symptom) -> bool:
