@@ -172,7 +172,7 @@ def test_skipped_conflicts_leave_the_job_unfinished_without_an_alert(repairs):
     assert said.code == 0
     (left,) = said.objects[-1]["risks"]
     assert (left["name"], left["objects"], left["count"]) == ("skipped-conflicts", ["public.products"], 1)
-    assert "Unfinished" in re.search("<h1.*?</h1>", page_of(repairs, job), re.DOTALL)[0]
+    assert ">unfinished<" in re.search("<h1.*?</h1>", page_of(repairs, job), re.DOTALL)[0]
     assert not job.needs_attention
 
 
@@ -188,7 +188,9 @@ def test_change_to_an_unlogged_table_leaves_the_job_unfinished(repairs, change, 
     shop = repairs.start(f"{PRICES}; CREATE UNLOGGED TABLE carts AS SELECT 1 AS items")
     mistake = shop.commit(f"{WRONG_PRICES}; {change}")
     if change.startswith("DELETE"):
-        until(lambda: shop.run("SELECT pg_stat_get_tuples_deleted('carts'::regclass)") == [1])
+        until(
+            lambda: shop.run("SELECT pg_stat_get_tuples_deleted('carts'::regclass)") == [1], "the statistics"
+        )
     assert risks_of(repairs.repair(*each(mistake), "--accept=unlogged-changes")) == risks
     assert shop.run("SELECT price FROM products ORDER BY id") == [20, 8]
 

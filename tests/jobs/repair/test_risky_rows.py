@@ -9,8 +9,11 @@ from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.test_manual_keys import make_mistake
 from tests.jobs.restore.tables.conftest import backups as backups
+from tests.jobs.restore.tables.conftest import folder as folder
+from tests.jobs.restore.tables.conftest import in_a_thread as in_a_thread
 from tests.jobs.restore.tables.conftest import make_live as make_live
 from tests.jobs.restore.tables.conftest import restores as restores
+from tests.jobs.restore.tables.conftest import tool_folders as tool_folders
 
 pytestmark = pytest.mark.slow
 
@@ -32,10 +35,10 @@ def test_post_from_a_dump_does_not_pass_to_the_member_who_got_a_key_again(make_l
     live = make_live(MEMBERS.format(20) + "INSERT INTO posts VALUES ('hers', 20)")
     live.run(f"DELETE FROM members WHERE id = 20; SELECT setval('members_id_seq', 19); {BOB}")
     assert "conflict" in from_backup.failure(live, *tables).error
-    assert live.ask(AUTHORS) == [(None,)]
+    assert live.ask(AUTHORS) == [None]
 
     from_backup.repair(live, *tables, "--trust-keys")
-    assert live.ask(AUTHORS) == [("hers: Bob",)]
+    assert live.ask(AUTHORS) == ["hers: Bob"]
 
 
 @pytest.mark.parametrize("edit", ["name = 'Ann'", "name = 'Ann', visits = 7"])
@@ -43,7 +46,7 @@ def test_post_from_a_dump_returns_to_a_member_who_was_renamed(make_live, edit):
     live = make_live(MEMBERS.format(20) + "INSERT INTO posts VALUES ('hers', 20)")
     live.run(f"DELETE FROM posts; UPDATE members SET {edit} WHERE id = 20")
     assert risks_of(from_backup.repair(live, "--table=posts")) == {}
-    assert live.ask(AUTHORS) == [("hers: Ann",)]
+    assert live.ask(AUTHORS) == ["hers: Ann"]
 
 
 @pytest.mark.parametrize("kind", ["transaction", "time"])
@@ -113,7 +116,8 @@ IMPORT = "INSERT INTO readings SELECT n, 'r' || n FROM generate_series(1, 5) n"
 READINGS = f"CREATE TABLE readings (sensor int, value text); {IMPORT}"
 COUNT = "SELECT count(*) FROM readings"
 KEEP = "DELETE FROM readings WHERE ctid NOT IN (SELECT {}(ctid) FROM readings GROUP BY sensor, value)"
-REFILL = (
+REFILL = """CREATE TEMPORARY TABLE kept AS SELECT DISTINCT * FROM readings;
+    TRUNCATE readings; INSERT INTO readings TABLE kept"""
     "CREATE TEMP TABLE d AS SELECT DISTINCT * FROM readings; TRUNCATE readings; INSERT INTO readings TABLE d"
 )
 

@@ -14,6 +14,7 @@ from jobs.errors import ServiceError
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.recovery.route_records import find_start
 from jobs.pitr.transactions.scan import read_batches
+from jobs.pitr.windows import chains_of
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.orders.source import Transactions
@@ -56,7 +57,7 @@ class LaterWal:
         self.has_findings = False
 
     def read(self, filenodes: Collection[int]) -> LaterWrites:
-        """Return what is known after reading as much of the WAL as possible. This is a `LaterReader`."""
+        """Return what is known after reading the WAL, if that is possible. This is a `LaterReader`."""
         files = {file_key(self._source.database_oid, filenode) for filenode in filenodes}
         try:
             with closing(self._batches()) as batches:
@@ -75,8 +76,13 @@ class LaterWal:
         wait_until_stored(server, is_running=False)
         route = plan_routes(server, [first], self._keys, self._control)["old"]
         redo = find_start(route, first.commit_lsn, self._folder, self._control, first.xid)
-        start = segment_start(redo, route.segment_bytes)
-        end = first.commit_lsn + MAX_WAL_BYTES
+        size = route.segment_bytes
+        start = segment_start(redo, size)
+        end = first.commit_lsn
+        for run in (chain.run for chain in chains_of(server)):
+            if run.timeline == first.timeline and run.start_lsn <= first.commit_lsn < run.end_lsn:
+                start = max(start, segment_start(run.start_lsn + size - 1, size))
+                end = min(run.end_lsn, first.commit_lsn + MAX_WAL_BYTES)
         with closing(read_batches(server, first.timeline, start, end, self._keys, self._control)) as batches:
             for batch in batches:
                 yield batch
