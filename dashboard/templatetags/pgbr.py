@@ -17,7 +17,7 @@ from jobs.access.roles import owner_label, owner_phrase
 from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
 from jobs.models import BackupJob
 from jobs.restore.preflight.finding import Finding, LaterRows
-from jobs.runtime.summaries import BEFORE_SCRIPT
+from jobs.runtime.summaries import BEFORE_SCRIPT, UNCHECKED_PREFIX
 from pgbr import __version__
 from pgbr.invocation import public_command
 from pgbr.postgres.dump.privileges import privileges_advice
@@ -68,6 +68,13 @@ def split_script(warning: object) -> dict[str, str]:
     """Split a job's warning into its text and the SQL script that it may end with."""
     text, introduction, script = str(warning).partition(f"{BEFORE_SCRIPT}\n")
     return {"text": text + introduction, "script": script}
+
+
+@register.filter
+def unchecked_note(warning: object) -> str:
+    """Return the text of the note about harms that pgbr cannot check for, or "" for another warning."""
+    text = str(warning)
+    return text.removeprefix(UNCHECKED_PREFIX) if text.startswith(UNCHECKED_PREFIX) else ""
 
 
 @register.filter

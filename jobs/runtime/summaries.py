@@ -17,6 +17,7 @@ from pgbr.util.text import pluralize
 # The start of the warnings about logins' access. They can have several lines, and end with an SQL script.
 # Warnings are stored as text, and this marks their kind. It is a stored format, so it must not be reworded.
 ACCESS_PREFIX = "Access check: "
+UNCHECKED_PREFIX = "Not checked: "  # The one note about harms that pgbr cannot check for. It is stored too.
 BEFORE_SCRIPT = "run this in that database as an administrator:"
 
 

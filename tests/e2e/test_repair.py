@@ -218,7 +218,7 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         expect(page.locator(".method")).to_contain_text("compares")
         page.get_by_label("Skip conflicts").check()
         confirm(page, server.name, "Apply")
-        expect(page.locator("h1")).to_contain_text("partly repaired", timeout=PATIENCE)
+        expect(page.locator("h1")).to_contain_text("unfinished", timeout=PATIENCE)
         expect(page.get_by_role("heading", name="Skipped rows")).to_be_visible()
         expect(rows).to_contain_text(["taken"])
         shot(page, "repair-completed")

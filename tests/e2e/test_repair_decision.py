@@ -175,6 +175,6 @@ def test_user_who_accepts_the_proposal_for_a_replaced_column_ends_equal_to_the_t
         assert_fits(page, "replaced-column", question, "Apply")
         question.get_by_label("Leave as it is now").check()
         confirm(page, "shop", "Apply")
-        expect(page.locator("h1")).to_contain_text("partly repaired", timeout=120_000)
+        expect(page.locator("h1")).to_contain_text("unfinished", timeout=120_000)
         writer.wait_for_writes()
     assert writer.rows() == run(writer.twin, ROWS)

@@ -40,7 +40,7 @@ def failure(live: Live, *arguments: str) -> RestoreJob:
 
 
 def warned(row: RestoreJob) -> str:
-    return "\n".join(row.warnings)
+    return "\n".join([*row.warnings, *(risk.text for risk in row.found_risks)])
 
 
 def recorded(row: RestoreJob) -> str:

@@ -133,3 +133,8 @@ def reasons(report):
         (conflict.table.removeprefix("public."), conflict.reason): conflict.rows
         for conflict in report.conflicts
     }
+
+
+def said(report):
+    """Return the texts of a report's risks and warnings."""
+    return [*(risk.text for risk in report.risks), *report.warnings]

@@ -138,7 +138,7 @@ def _in_memory(changes: Changes) -> Found:
 
 def _contents(changes: Changes) -> dict:
     """Return the descriptions and all lines of the tables. Neither lines nor partitions have an order."""
-    contents = {"encoding": changes.encoding, "warnings": changes.warnings}
+    contents = {"encoding": changes.encoding, "warnings": [*changes.warnings, *changes.unchecked]}
     for index, table in enumerate(changes.tables):
         contents[table.key] = replace(table, partitions=sorted(table.partitions))
         for part in PARTS:

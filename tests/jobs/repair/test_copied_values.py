@@ -7,10 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.backups import warned
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.reading import job_of
 from tests.jobs.repair.reading import reader as reader
+from tests.jobs.repair.rows import said
 from tests.jobs.repair.rows import shop as shop
 from tests.jobs.repair.test_pages import text
 from tests.servers import APP, SUPERUSER
@@ -53,7 +55,7 @@ def test_import_of_wrong_prices_warns_once_of_the_later_sale_and_looks_again_at_
     shop.run("""INSERT INTO sale_line VALUES (2, 1, 'Order of Ada', 2000, 2), (3, 1, 'Haggled order', 20, 2);
         INSERT INTO move VALUES (1, 1, 2)""")
     page = reader.preview(mistake)
-    (warning,) = job_of(page).warnings
+    (warning,) = warned(job_of(page)).splitlines()
     assert "1 row of public.sale_line (unit_price)" in warning
     assert "write_uid" not in warning
     for shown in (text(page), reader.printed(page)):
@@ -62,7 +64,7 @@ def test_import_of_wrong_prices_warns_once_of_the_later_sale_and_looks_again_at_
         assert "Haggled order" not in shown
 
     shop.run("INSERT INTO sale_line VALUES (4, 2, 'Order of Mei', 800, 2)")
-    (warning,) = job_of(reader.apply(page)).warnings
+    (warning,) = warned(job_of(reader.apply(page))).splitlines()
     assert "2 rows of public.sale_line (unit_price)" in warning
     assert shop.run("SELECT list_price FROM product ORDER BY id") == [20, 8]
     assert shop.run("SELECT unit_price FROM sale_line ORDER BY id") == [2000, 2000, 20, 800]
@@ -73,9 +75,9 @@ def test_nothing_is_said_about_copies_until_a_row_holds_its_own_parents_wrong_va
     changes = shop.mistake(IMPORT)
     shop.run("INSERT INTO sales VALUES (1, 1, 20), (2, 1, 800), (3, NULL, 2000)")
     report = shop.preview(changes)
-    assert (report.warnings, report.notes) == ([], [])
+    assert (said(report), report.notes) == ([], [])
     shop.run("INSERT INTO sales VALUES (4, 1, 2000)")
-    (warning,) = shop.repair(changes).warnings
+    (warning,) = said(shop.repair(changes))
     assert "1 row of public.sales (price)" in warning
     assert "2000" not in warning
 
@@ -84,13 +86,13 @@ def test_copy_that_the_mistake_wrote_itself_is_repaired_and_causes_no_warning(sh
     shop.run(f"{SHOP}; INSERT INTO sales VALUES (1, 1, 20)")
     report = shop.repair(shop.mistake(f"{IMPORT}; UPDATE sales SET price = 2000"))
     assert shop.ask("SELECT price FROM sales") == [20]
-    assert report.warnings == []
+    assert said(report) == []
 
 
 def test_copy_that_the_repair_leaves_out_is_counted(shop):
     shop.run(f"{SHOP}; INSERT INTO sales VALUES (1, 1, 20)")
     changes = shop.mistake(f"{IMPORT}; UPDATE sales SET price = 2000")
-    (warning,) = shop.repair(changes, keep_tables=("sales",)).warnings
+    (warning,) = said(shop.repair(changes, keep_tables=("sales",)))
     assert shop.ask("SELECT price FROM sales") == [2000]
     assert "1 row of public.sales (price)" in warning
 
@@ -111,7 +113,7 @@ def test_general_warning_stays_if_the_role_cannot_see_every_row(shop, hiding):
     changes = shop.mistake(IMPORT)
     shop.run(f"INSERT INTO sales VALUES (1, 1, 20), (2, 1, 2000); {hiding}", SUPERUSER)
     for report in (shop.preview(changes), shop.repair(changes)):
-        (warning,) = report.warnings
+        (warning,) = said(report)
         assert re.search(UNCHECKED, warning)
     assert shop.ask(PRICES) == [20, 8]
 
@@ -122,7 +124,7 @@ def test_general_warning_stays_if_the_query_runs_out_of_time(shop, monkeypatch):
     changes = shop.mistake(IMPORT)
     with shop.connect() as migration, migration.transaction():
         migration.execute("LOCK TABLE sales")
-        (warning,) = shop.preview(changes).warnings
+        (warning,) = said(shop.preview(changes))
     assert re.search(UNCHECKED, warning)
 
 
@@ -140,7 +142,7 @@ def test_writers_are_not_blocked_while_apply_looks_for_copies(shop):
             assert wanted == ["AccessShareLock"]
             shop.run("""SET lock_timeout = '2s';
                 UPDATE products SET price = price; INSERT INTO products VALUES (3, 1)""")
-        (warning,) = repair.result().warnings
+        (warning,) = said(repair.result())
     assert "1 row of public.sales" in warning
     assert shop.ask(PRICES) == [20, 8, 1]
 
@@ -151,10 +153,12 @@ def test_count_of_returning_rows_causes_a_warning_only_where_it_will_be_wrong(sh
         CREATE TABLE issues (uid int PRIMARY KEY, label int REFERENCES labels);
         INSERT INTO issues VALUES (1, 1), (2, 2)""")
     changes = shop.mistake("DELETE FROM issues")
-    assert shop.preview(changes).warnings == []
+    assert said(shop.preview(changes)) == []
     shop.run("UPDATE labels SET num_issues = 0 WHERE uid = 2")
-    (warning,) = shop.preview(changes).warnings
+    (warning,) = said(shop.preview(changes))
     assert "public.labels.num_issues in 1 row" in warning
+    assert [risk.accepted for risk in shop.repair(changes, accept=["stale-counts"]).risks] == [True]
+    assert shop.ask("SELECT count(*) FROM issues") == [2]
 
 
 def test_harms_that_no_query_can_confirm_have_one_warning_of_each_kind(shop):
@@ -164,7 +168,7 @@ def test_harms_that_no_query_can_confirm_have_one_warning_of_each_kind(shop):
         CREATE TRIGGER note_sale AFTER INSERT ON sales EXECUTE FUNCTION noted()""")
     changes = shop.mistake("DELETE FROM sales; DELETE FROM products")
     shop.run("ALTER TABLE products ADD color text DEFAULT 'red'; ALTER TABLE sales ADD tax int DEFAULT 0")
-    triggers, defaults = shop.preview(changes).warnings
+    defaults, triggers = said(shop.preview(changes))
     assert re.search("triggers.*note_product.*note_sale.*do not fire", triggers)
     assert re.search("defaults.*products.color.*sales.tax", defaults)
 
@@ -176,7 +180,7 @@ def test_copy_in_an_inheriting_table_is_found(shop):
         CREATE TABLE old_receipts () INHERITS (receipts)""")
     changes = shop.mistake("UPDATE goods SET price = 2000")
     shop.run("INSERT INTO old_receipts VALUES (1, 1, 2000)")
-    assert "1 row of public.receipts (price)" in " ".join(shop.preview(changes).warnings)
+    assert "1 row of public.receipts (price)" in " ".join(said(shop.preview(changes)))
 
 
 def test_foreign_partition_that_cannot_be_read_does_not_stop_the_repair(shop):
@@ -191,5 +195,5 @@ def test_foreign_partition_that_cannot_be_read_does_not_stop_the_repair(shop):
         GRANT SELECT ON receipts TO {APP}""",
         SUPERUSER,
     )
-    assert "could not check all rows of public.receipts.price" in " ".join(shop.repair(changes).warnings)
+    assert "could not check all rows of public.receipts.price" in " ".join(said(shop.repair(changes)))
     assert shop.ask("SELECT price FROM goods") == [20]

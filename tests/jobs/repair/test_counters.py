@@ -4,7 +4,7 @@ import pytest
 
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.runtime.interface import JobFailed
-from tests.jobs.repair.rows import on_14_and_18, reasons
+from tests.jobs.repair.rows import on_14_and_18, reasons, said
 from tests.jobs.repair.rows import shop as shop
 
 ACCOUNTS = """
@@ -68,7 +68,7 @@ def test_null_overflow_and_constraints_are_conflicts_of_a_counter(shop):
     }
     assert shop.ask("SELECT balance::int, visits, rate FROM accounts WHERE uid = 4") == [(100, 6, 1.25)]
     assert "floating-point" in str(report.warnings)
-    assert "without a foreign key" in str(report.warnings)
+    assert "without a foreign key" in str(said(report))
 
 
 @pytest.mark.parametrize("column", ["name", "uid", "other.balance"])

@@ -11,7 +11,7 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.selections.selection import RepairSelection, parse_where
 from jobs.runtime.interface import JobFailed
-from tests.jobs.repair.rows import on_14_and_18, reasons
+from tests.jobs.repair.rows import on_14_and_18, reasons, said
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import SUPERUSER
 from tests.waiting import until
@@ -380,7 +380,7 @@ def test_a_dropped_column_comes_back_and_undo_drops_it(shop):
     assert [sample.current for sample in shop.preview(changes).samples] == [["1", None], ["2", None]]
     assert shop.state() == before
 
-    (warning,) = shop.repair(changes).warnings
+    (warning,) = said(shop.repair(changes, accept=["incomplete-column"]))
     assert "CREATE INDEX ON public.t (x)" in warning
     for _ in range(2):
         assert shop.state() == {"t": ["(1,1,one)", "(2,2,two)"]}

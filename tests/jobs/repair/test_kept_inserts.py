@@ -11,6 +11,7 @@ from jobs.repair.engine.model.report import RepairReport
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recovering import complete_queued
+from tests.jobs.repair.backups import warned
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
@@ -122,7 +123,7 @@ def test_the_advised_ways_work_with_a_foreign_key(repairs, way):
 def test_job_that_skips_still_deletes_the_version_and_names_the_tables(repairs):
     job = repairs.repair("--apply", preview_of_notes(repairs).id, "--skip-conflicts")
     assert repairs.shop.run("SELECT id FROM versions") == [11]
-    assert re.search("row of public.notes.* rows of public.versions", " ".join(job.warnings))
+    assert re.search("row of public.notes.* rows of public.versions", warned(job))
 
 
 def test_row_that_a_set_inserted_and_then_updated_counts_as_inserted(repairs):

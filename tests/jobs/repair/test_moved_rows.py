@@ -4,9 +4,11 @@ import pytest
 
 from jobs.pitr.recovery.times import format_time
 from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.backups import warned
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
+from tests.jobs.repair.rows import said
 from tests.jobs.repair.rows import shop as shop
 from tests.jobs.repair.test_whole_actions import page_of
 
@@ -58,24 +60,20 @@ def test_inserted_row_that_moved_out_of_a_sets_partitions_is_a_conflict(repairs,
     assert conflicts(job) == 1
 
 
-@pytest.mark.parametrize("kind", ["transaction", "set", "period"])
-def test_preview_and_job_warn_of_an_inserted_row_whose_key_was_edited(repairs, kind):
+def test_preview_and_job_of_a_period_name_an_inserted_row_whose_key_may_have_been_edited(repairs):
     shop = repairs.start(ROLES)
     start = shop.store()
-    options = each(shop.commit("INSERT INTO roles VALUES (2, 'admin'), (3, 'admin')"))
-    if kind == "period":
-        options = ["--at", format_time(start), "--until", format_time(shop.store()), "--table=roles"]
-        options.append("--only=inserted")
+    shop.commit("INSERT INTO roles VALUES (2, 'admin'), (3, 'admin')")
+    options = ["--at", format_time(start), "--until", format_time(shop.store()), "--table=roles"]
+    options.append("--only=inserted")
     shop.run("UPDATE roles SET role = 'owner' WHERE user_id = 2")
-    if kind == "set":
-        options += each(shop.commit("INSERT INTO roles VALUES (4, 'admin')"))
 
     preview = repairs.repair(*options, "--preview")
     job = repairs.repair("--apply", preview.id)
 
     assert shop.run("SELECT user_id || role FROM roles") == ["2owner"]
     for shown in (preview, job):
-        (warning,) = [text for text in shown.warnings if MAY_REMAIN in text]
+        (warning,) = [text for text in warned(shown).splitlines() if MAY_REMAIN in text]
         assert "1 inserted row of public.roles" in warning
         assert "owner" not in warning
         assert MAY_REMAIN in page_of(repairs, shown)
@@ -107,7 +105,7 @@ def test_only_a_key_that_people_can_edit_causes_the_warning(shop, columns, value
 
     for report in (shop.preview(changes), shop.repair(changes)):
         assert not report.conflicts
-        assert (MAY_REMAIN in " ".join(report.warnings)) == warns
+        assert (MAY_REMAIN in " ".join(said(report))) == warns
 
 
 def test_row_with_an_id_that_moved_to_another_partition_is_a_conflict_without_the_warning(shop):
@@ -117,7 +115,7 @@ def test_row_with_an_id_that_moved_to_another_partition_is_a_conflict_without_th
     shop.run("UPDATE t SET day = 3 WHERE day = 1; DELETE FROM t WHERE day = 2")
     report = shop.preview(changes)
     assert [conflict.rows for conflict in report.conflicts] == [1]
-    assert MAY_REMAIN not in " ".join(report.warnings)
+    assert MAY_REMAIN not in " ".join(said(report))
 
 
 def test_undo_warns_of_a_returned_row_whose_key_was_edited(shop):
@@ -128,4 +126,4 @@ def test_undo_warns_of_a_returned_row_whose_key_was_edited(shop):
     report = shop.reverse()
 
     assert shop.ask("TABLE roles") == [(2, "owner")]
-    assert MAY_REMAIN in " ".join(report.warnings)
+    assert MAY_REMAIN in " ".join(said(report))

@@ -121,7 +121,7 @@ def test_wizards_session_row_that_was_deleted_at_once_is_no_loss(reader):
     done = reader.apply(page)
     assert shop.run("SELECT party FROM sale ORDER BY id") == [1, 1, 2]
     assert shop.run("SELECT active FROM party") == [True, True]
-    assert "partly repaired" not in text(done).lower()
+    assert "unfinished" not in text(done).lower()
     for shown in (plain(unfolded(page)), text(done)):
         assert "session_wizard" in shown
         assert "deleted within seconds and no table refers to them" in shown
@@ -135,7 +135,7 @@ def test_row_with_a_title_that_was_deleted_at_once_still_stops_the_repair(reader
     shop.run("DELETE FROM contract")
     stopped = reader.apply(reader.preview(mistake), "failed")
     assert shop.run("SELECT party FROM sale") == [2, 2, 2]
-    assert "partly repaired" in text(reader.apply(stopped, skip_conflicts="on")).lower()
+    assert "unfinished" in text(reader.apply(stopped, skip_conflicts="on")).lower()
 
 
 def test_delete_of_another_row_nearby_does_not_make_a_lost_row_a_session(reader):

@@ -12,6 +12,7 @@ from jobs.repair.previews import stored
 from tests.abuse.markup import injected_markup
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.backups import warned
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.reading import form_of, job_of, offers, opening, plain, unfolded
@@ -113,7 +114,7 @@ def test_titles_and_values_are_escaped_and_stored_only_with_the_samples(reader, 
     api = client_for(shop.user)
     public = [caplog.text, reader.repairs.call("list_jobs", "--json").out]
     for job in (job_of(page), job_of(done)):
-        assert "public.sales" in " ".join(job.warnings)
+        assert "public.sales" in warned(job)
         public.append(api.get(f"/jobs/{job.id}").text)
     with connection.cursor() as cursor:
         for table in connection.introspection.table_names():

@@ -115,7 +115,7 @@ def test_temporary_tables_analyze_locks_and_a_reenabled_trigger_are_accepted(sho
     found = shop.find(transaction)
 
     assert (list(found.old), found.pairs("orders")) == (["orders"], Counter([(b"1\tfirst", b"1\tsecond")]))
-    (warning,) = found.changes.warnings
+    (warning,) = found.changes.unchecked
     assert "unlogged tables" in warning
     assert "public.cache" in warning
 

@@ -10,6 +10,7 @@ from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.reading import job_of, plain, unfolded
 from tests.jobs.repair.reading import reader as reader
+from tests.jobs.repair.rows import said
 from tests.jobs.repair.rows import shop as shop
 from tests.jobs.repair.test_pages import boxes, text
 
@@ -50,8 +51,8 @@ def test_tree_that_stays_sound_is_repaired_without_a_warning(shop):
     changes = shop.mistake(
         "DELETE FROM projects WHERE uid = 1; UPDATE projects SET lft = lft - 2, rgt = rgt - 2"
     )
-    assert shop.preview(changes).warnings == []
-    assert shop.repair(changes).warnings == []
+    assert said(shop.preview(changes)) == []
+    assert said(shop.repair(changes)) == []
     assert shop.ask("SELECT lft, rgt FROM projects ORDER BY uid") == [(1, 2), (3, 6), (4, 5)]
 
 
@@ -74,7 +75,7 @@ def test_allowing_overlaps_brings_a_node_back_although_the_others_were_numbered_
     shop.run("UPDATE projects SET rgt = 6 WHERE uid = 2; INSERT INTO projects VALUES (4, 'Pier', 4, 5)")
     with pytest.raises(HasConflicts, match="overlap in lft and rgt"):
         shop.repair(changes)
-    (warning,) = shop.repair(changes, allow_overlaps=True).warnings
+    (warning,) = said(shop.repair(changes, allow_overlaps=True))
     assert REBUILD.search(warning)
     assert shop.ask(NAMES) == ["Airport", "Harbour", "Quay", "Pier"]
 
@@ -93,7 +94,7 @@ def test_other_columns_of_a_node_are_restored_whatever_has_happened_to_the_tree(
     shop.run(PROJECTS)
     changes = shop.mistake("UPDATE projects SET name = 'wrong' WHERE uid = 2")
     shop.run(NEWCOMER)
-    assert shop.repair(changes).warnings == []
+    assert said(shop.repair(changes)) == []
     assert shop.ask(NAMES) == ["Airport", "Harbour", "Quay", "Station"]
 
 

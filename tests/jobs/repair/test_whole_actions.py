@@ -184,4 +184,4 @@ def test_skipping_is_advised_only_for_a_row_that_no_other_depends_on(repairs):
     shop.run("UPDATE page SET path = '0102' WHERE id = 5")
     job = follow(repairs, printed(repairs, follow(repairs, text, "run")), "run")
     assert shop.run("SELECT id FROM page ORDER BY id") == [1, 2, 3, 5]
-    assert "partly repaired" in page_of(repairs, job).lower()
+    assert "unfinished" in page_of(repairs, job).lower()

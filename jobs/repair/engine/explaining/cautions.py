@@ -24,12 +24,12 @@ from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.restore.tables.triggers import check_repack, describe_triggers
 from jobs.risks.found import FoundRisk
+from jobs.runtime.summaries import UNCHECKED_PREFIX
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, join_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-UNCHECKED = "pgbr cannot check for the following."
 REISSUED = (
     "Some keys may have been issued again, because {}. The old rows with those keys are conflicts, and so "
     "are their children. To keep them, download the skipped rows, insert each parent under a new key, and "
@@ -97,13 +97,18 @@ def plan_cautions(
         yield blocker.text
     counted = list(zip(tables, report.tables, strict=True))
     for staged, counts in counted:
+        if staged.live.table.key[1] in MIGRATION_TABLES and counts.deleted:
+            yield (
+                f"The next deployment runs the migrations whose records this repair deletes from "
+                f"{counts.name}. To keep them, use `--keep-table {name_argument(*staged.live.table.key)}`."
+            )
         yield from _duplicate_cautions(session, staged, counts)
         if staged.is_set and policy.discard_edits:
             yield from edits.loss_warnings(session, staged)
     yield from _column_cautions(counted)
     yield from _total_cautions(session, tables, report)
     if unchecked := [*changes.unchecked, *_unchecked_harms(session, tables, report, policy)]:
-        yield " ".join([UNCHECKED, *unchecked])
+        yield UNCHECKED_PREFIX + " ".join(unchecked)
 
 
 def _unchecked_harms(
