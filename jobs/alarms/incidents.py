@@ -22,7 +22,7 @@ from jobs.pitr.servers import server_covering
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
+from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.engine.repeats import period_of, transactions_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern

@@ -18,7 +18,7 @@ from jobs.databases.registration import interactive_session
 from jobs.errors import ServiceError
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.scan import read_commits, scan_starts, span_of
-from jobs.repair.engine.explaining.cautions import MIGRATION_TABLES
+from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import Step
 from jobs.runtime.control import JobControl

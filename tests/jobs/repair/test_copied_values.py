@@ -17,7 +17,7 @@ from tests.jobs.repair.rows import shop as shop
 from tests.jobs.repair.test_pages import text
 from tests.servers import APP, SUPERUSER
 
-BOUNDED = "jobs.repair.engine.explaining.bounded"
+BOUNDED = "jobs.repair.engine.tables.bounded"
 EMPTY = ("bom", "cost", "identifier", "lot", "move", "supplier")
 # As in Tryton, every table has write_uid, and a sale's price has another name than the product's.
 ERP = """

@@ -10,13 +10,13 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-from jobs.repair.engine.explaining.bounded import BoundedQueries
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.conventions import COUNT, bookkeeping_of, names_writer, title_columns, words_of
 from jobs.repair.engine.model.report import short_title
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
+from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.repair.engine.tables.links import Key, LinkedTable, Links, read_linked_tables

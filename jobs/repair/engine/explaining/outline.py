@@ -6,10 +6,10 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from functools import cache
 
-from jobs.repair.engine.explaining.bounded import BoundedQueries
 from jobs.repair.engine.model.conventions import names_writer, title_columns
 from jobs.repair.engine.model.report import KINDS, TableOutline
 from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import qualified
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
 from jobs.repair.engine.tables.links import Key, LinkedTable, Links, read_linked_tables

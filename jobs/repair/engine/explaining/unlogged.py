@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from jobs.repair.engine.explaining.bounded import BoundedQueries
 from jobs.repair.engine.staging.staged import number_list
+from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.undo_names import is_not_undo

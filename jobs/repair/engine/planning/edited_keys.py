@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from jobs.repair.engine.explaining.bounded import BoundedQueries
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.report import TableReport
 from jobs.repair.engine.planning.selecting import numbers_of
 from jobs.repair.engine.staging.sets import hashed_joins
 from jobs.repair.engine.staging.staged import Staged, has_rows, number_list, set_conflict
+from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import key_without_partitioning, qualified, same_text
 from jobs.repair.engine.tables.key_columns import sequence_columns
 from jobs.risks.found import FoundRisk

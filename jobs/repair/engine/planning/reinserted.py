@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from math import prod
 
-from jobs.repair.engine.explaining.bounded import BoundedQueries
 from jobs.repair.engine.staging.staged import Staged, number_list
+from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import as_text, column_list, key_without_partitioning
 from jobs.repair.engine.tables.column_types import is_number
 from pgbr.postgres.client.connection.session import Session
