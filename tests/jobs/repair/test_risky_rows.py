@@ -118,8 +118,6 @@ COUNT = "SELECT count(*) FROM readings"
 KEEP = "DELETE FROM readings WHERE ctid NOT IN (SELECT {}(ctid) FROM readings GROUP BY sensor, value)"
 REFILL = """CREATE TEMPORARY TABLE kept AS SELECT DISTINCT * FROM readings;
     TRUNCATE readings; INSERT INTO readings TABLE kept"""
-    "CREATE TEMP TABLE d AS SELECT DISTINCT * FROM readings; TRUNCATE readings; INSERT INTO readings TABLE d"
-)
 
 
 @pytest.mark.parametrize(
