@@ -39,6 +39,9 @@ KINDS = [
     *(TRANSACTION, TRANSACTION, TRANSACTION, SET, SET, SET, DUMPS, DUMPS, DUMP, TIME),
 ]
 
+# The model predicts the rows of a user who accepts these, and who allows duplicates.
+ACCEPTED = ("last-copies", "skipped-triggers")
+
 
 def kind_of(seed: int) -> str:
     return KINDS[seed // 5 % len(KINDS)]
@@ -266,7 +269,8 @@ class Case:
 
     def _run(self, order: RepairOrder) -> None:
         with self.column.renamed():
-            enqueue_repair(order, by=self.shop.user)
+            policy = replace(order.policy, allow_duplicates=True)
+            enqueue_repair(replace(order, policy=policy, accept=ACCEPTED), by=self.shop.user)
             self.row = run_queued()
 
     def _revert(self, skip_conflicts: bool) -> Answer:
@@ -279,7 +283,13 @@ class Case:
         self.row.refresh_from_db()
         try:
             with self.column.renamed():
-                action(self.row, by=self.shop.user, unlimited=True, skip_conflicts=skip_conflicts)
+                action(
+                    self.row,
+                    by=self.shop.user,
+                    unlimited=True,
+                    skip_conflicts=skip_conflicts,
+                    accept=ACCEPTED,
+                )
         except Conflict as error:
             if "with conflicts" not in str(error):
                 raise
