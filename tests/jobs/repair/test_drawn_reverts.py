@@ -18,6 +18,8 @@ from random import Random
 import pytest
 from django.contrib.auth.models import User
 
+from jobs.repair.engine.model.later_writes import without_wal
+from jobs.repair.sources.from_transaction.later_wal import LaterWal
 from tests import servers
 from tests.exact_values import session_at
 from tests.jobs.pitr import base_backups
@@ -95,8 +97,10 @@ def run_case(shop: Streamed, writer: Writer, seed: int) -> list[str]:
 
 @pytest.mark.parametrize("major", sorted(set(map(major_of, SEEDS)), reverse=True))
 def test_random_mistakes_are_reverted_undone_and_redone_as_the_model_predicts(
-    major, transactional_db, superuser, tmp_path
+    major, transactional_db, superuser, tmp_path, monkeypatch
 ):
+    # The model knows only states, so it cannot predict which edits of a key the later WAL shows.
+    monkeypatch.setattr(LaterWal, "read", staticmethod(without_wal))
     seeds, outcomes = [seed for seed in SEEDS if major_of(seed) == major], Counter()
     # These come last, so that their WAL is never stored or replayed.
     seeds.sort(key=lambda seed: kind_of(seed) in WITHOUT_WAL)
