@@ -62,8 +62,7 @@ ROWS: tuple[Risk, ...] = (
     Risk(
         "unlogged-changes",
         Effect.UNFINISHED,
-        "The reverted transaction wrote to an unlogged table, or may have deleted from one. The WAL does not "
-        "have those rows.",
+        "The mistake may have changed an unlogged table, whose rows are neither in the WAL nor in a clone.",
         "Check these tables, and repair them from a backup if necessary.",
     ),
     Risk(

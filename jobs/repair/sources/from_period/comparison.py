@@ -11,6 +11,7 @@ from jobs.repair.engine.keys import reissued_keys
 from jobs.repair.engine.keys.reused_keys import can_be_reused, doubts
 from jobs.repair.engine.model.changes import Changes, rows_file
 from jobs.repair.engine.planning import remaining_inserts
+from jobs.repair.engine.staging.staged import has_rows
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import as_text, qualified, same_text
 from jobs.repair.engine.tables.errors import without_values
@@ -26,6 +27,7 @@ from jobs.repair.sources.from_period.plan import PeriodPlan
 from jobs.repair.sources.from_period.states import DumpedState, StateLoader
 from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
+from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import first_of, join_names, pluralize, quote_identifier
@@ -35,6 +37,8 @@ from pgbr.util.text import first_of, join_names, pluralize, quote_identifier
 UNPAIRED = 2**60  # The numbers of the later state's rows start here, unless they have an earlier form.
 
 MAX_TABLE_WARNINGS = 3
+HAS_UNLOGGED_ROWS = """SELECT FROM pg_class WHERE relpersistence = 'u'
+AND COALESCE(pg_partition_root(oid), oid) = %s::oid"""
 
 
 def compare_period(
@@ -74,6 +78,7 @@ def compare_period(
             needs_originals = "inserted" in kinds and not table.live.key
             equal = loader.load(table, plan.later_parts[oid], whole=oid in parents or needs_originals)
             difference.pair(loader.old.name(table), loader.new.name(table))
+            difference.check_unlogged(equal, changes)
             facts = history.facts_with_source(
                 session, table.live, changes, old.typed(table), table.parts, later_positions
             )
@@ -149,6 +154,19 @@ class _Difference:
             FROM {self.old} o FULL JOIN {self.new} n USING (pgbr_n);
             ANALYZE {self.kinds};
             DROP TABLE {earlier}, {later}""")
+
+    def check_unlogged(self, equal: int, changes: Changes) -> None:
+        """Report an unlogged table. If the earlier state has no rows at all, it has probably lost them."""
+        if not self.session.execute(HAS_UNLOGGED_ROWS, [self.live.table.oid]).rowcount:
+            return
+        message = (
+            f"{self.live.name} is unlogged, so it is empty in a clone that was recovered from WAL. Its rows "
+            "can come back only from a backup of the database itself."
+        )
+        if equal or has_rows(self.session, self.old):
+            changes.unchecked.append(message)
+        else:
+            changes.risks.append(FoundRisk("unlogged-changes", message, [self.live.name]))
 
     def check_keys(self, equal: int, kinds: Collection[str], changes: Changes, *, was_reset: bool) -> None:
         """Record whether new rows may take old keys, now or later. `equal` rows were not loaded."""

@@ -27,8 +27,6 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names
 
 OTHER_TABLES = "Use complete backups, or select only the tables or partitions that both states have."
-HAS_UNLOGGED_ROWS = """SELECT FROM pg_class WHERE relpersistence = 'u'
-AND COALESCE(pg_partition_root(oid), oid) = %s::oid"""
 
 
 @dataclass(frozen=True)
@@ -92,11 +90,6 @@ class _Planner:
     def compared(self, table: Table, keys: list[RelationKey], old_columns: OldColumns) -> ComparedTable:
         live, kinds = catalog.describe(self._session, table), self._selection.kinds
         plan.refuse_key_columns(live, self._selection.columns)
-        if self._session.execute(HAS_UNLOGGED_ROWS, [table.oid]).rowcount:
-            self.warnings.append(
-                f"{live.name} is unlogged, so it is empty in a clone that was recovered from WAL. Its rows "
-                "can come back only from a backup of the database itself."
-            )
         self.later_parts[table.oid] = self._find_later_parts(keys)
         old_columns.refuse_likely_renames(live, self._selection.columns)
         old, later = old_columns.of(live), self._later_columns(keys[0])

@@ -41,8 +41,6 @@ MISSES = {
 }
 # This bug runs the application's own DELETE, so a user who does not know its period reverts intended ones.
 LOOKS_INTENDED = "long-bug-deletes-rows"
-# Of the accidents that end with no wrong row, only these may meet a risk other than a conflict.
-WITH_RISKS: set[str] = set()
 HEADERS = (
     "Accident", "Damaged", "Reported conflicts", "Wrong: conflict", "Wrong: touched", "Wrong: other",
     "Other risks", "Ended as a plain success with wrong rows",
@@ -171,7 +169,7 @@ def check_from_symptom(accident: Accident, result: Result, user: User) -> None:
     else:
         check(accident, result, user)
         assert not result.is_silently_wrong, str(result)
-    assert accident.name in {*MISSES, *WITH_RISKS} or not result.risks, str(result)
+    assert accident.name in MISSES or not result.risks, str(result)
 
 
 @every_accident
