@@ -12,7 +12,7 @@ from jobs.models import BackupJob, Database, Storage
 from jobs.models.base import Configurable, Owned, UuidModel, one_of
 from jobs.models.queue import Readable
 from pgbr.postgres.dump.scope import Scope, scope_of
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 
 
 class Keeping(models.Model):

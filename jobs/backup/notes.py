@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from jobs.catalog.manifest import LOGINS_KEY
-from pgbr.postgres.dump.missing_rows import list_names
 from pgbr.postgres.dump.standby import Standby
+from pgbr.util.text import join_names
 
 
 def password_note(manifest: object) -> str:
@@ -15,7 +15,7 @@ def password_note(manifest: object) -> str:
     logins = manifest.get(LOGINS_KEY)
     if not (isinstance(logins, list) and logins):
         return note
-    return f"{note} On a new server, these logins need a password: {list_names(list(map(str, logins)))}."
+    return f"{note} On a new server, these logins need a password: {join_names(list(map(str, logins)))}."
 
 
 def standby_note(manifest: object) -> str:

@@ -26,7 +26,8 @@ from jobs.restore.token_limits import require_allowed_target
 from jobs.risks.table import accepted_risks
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER, RestoreFlags
+from pgbr.postgres.options import NEEDS_NEW_WORKER
+from pgbr.postgres.restore.flags import RestoreFlags
 
 
 @dataclass(frozen=True)

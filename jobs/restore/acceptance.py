@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 

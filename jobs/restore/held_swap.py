@@ -34,7 +34,7 @@ from jobs.restore.target_server.protection import protection_reason
 from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.restore.target_server.settings import apply_settings
 from jobs.restore.target_server.settings_plan import SettingsPlan
-from jobs.risks.risk import Effect
+from jobs.risks.table import Effect
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed, Outcome

@@ -6,8 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from jobs.risks.risk import Effect
-from jobs.risks.table import RISKS
+from jobs.risks.table import RISKS, Effect
 
 
 @dataclass(frozen=True)

@@ -3,13 +3,240 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any
 
-from jobs.errors import InvalidValue
-from jobs.risks import of_others, of_repairs, of_restores
+from jobs.errors import UNENCRYPTED, InvalidValue
 
 ACCEPT_HELP = "Go ahead although the job has this risk. A job that stops names its risks."
-RISKS = {risk.name: risk for risk in (*of_restores.ROWS, *of_repairs.ROWS, *of_others.ROWS)}
+KEEP_ACCESS = (
+    "A repair, or a restore of single tables, keeps the current privileges and policies. If you accept "
+    "the risk, the job lists the statements that bring them back."
+)
+
+
+class Effect(StrEnum):
+    """What a risk does to a job whose user has not accepted it."""
+
+    STOPS = "stops"
+    UNFINISHED = "unfinished"
+
+
+@dataclass(frozen=True)
+class Risk:
+    """A kind of harm. `meaning` describes it in the manual, and `remedy` says how to avoid or repair it."""
+
+    name: str
+    effect: Effect
+    meaning: str
+    remedy: str
+    stops_refreshes: bool = False  # If so, the form of a schedule offers to accept it.
+
+
+_ROWS = (
+    # Restores and recoveries
+    Risk(
+        "access-gained",
+        Effect.STOPS,
+        "A login would get access that it lacks in the target now, such as a revoked privilege or rows that "
+        "a newer policy hides.",
+        KEEP_ACCESS,
+        stops_refreshes=True,
+    ),
+    Risk(
+        "access-lost",
+        Effect.STOPS,
+        "A login would lose access that it has in the target now, such as a privilege that is newer than the "
+        "backup.",
+        KEEP_ACCESS,
+        stops_refreshes=True,
+    ),
+    Risk(
+        "dropped-role",
+        Effect.STOPS,
+        "A role that was dropped since the backup would return with rights that apply to the whole server.",
+        "Create the roles that are still needed yourself, and omit `--missing-roles create`.",
+    ),
+    Risk(
+        "rows-missing",
+        Effect.STOPS,
+        "The target has rows that the source could not save, such as those of an unlogged table in a "
+        "recovery or in a standby's dump.",
+        "Restore only the other tables (`--table`), or copy these rows elsewhere first.",
+        stops_refreshes=True,
+    ),
+    Risk(
+        "replication-stops",
+        Effect.STOPS,
+        "The target has an enabled subscription or a logical replication slot, which would no longer serve "
+        "the restored tables.",
+        "Drop the subscriptions and slots first, and create them again afterwards.",
+        stops_refreshes=True,
+    ),
+    Risk(
+        "ids-reissued",
+        Effect.STOPS,
+        "A sequence would go back, and pgbr cannot advance it.",
+        "Use a repair, or restore only the other tables (`--table`).",
+    ),
+    Risk(
+        "access-differs",
+        Effect.UNFINISHED,
+        "Logins have the wrong access to objects that the job added to a database in use, or a load "
+        "without a swap has changed their access.",
+        "Run the statements in the job's warnings.",
+    ),
+    Risk(
+        "steps-left",
+        Effect.UNFINISHED,
+        "The server refused a setting, an owner, a role or a membership, an object of a restored table could "
+        "not be recreated, or an extension's background jobs have stopped.",
+        "Follow the advice in the job's warnings.",
+    ),
+    Risk(
+        "outside-objects",
+        Effect.UNFINISHED,
+        "The target lacks triggers, policies or other objects that depend on the restored schemas from "
+        "outside.",
+        "Run the statements that the job lists.",
+    ),
+    # Backups, refreshes, settings and migrations
+    Risk(
+        "failed-drill",
+        Effect.STOPS,
+        "A backup that failed its restore drill would overwrite a database.",
+        "Restore the newest good backup, or restore this one as a new database.",
+        stops_refreshes=True,
+    ),
+    Risk(
+        "backup-lost-rows",
+        Effect.STOPS,
+        "A backup would overwrite a database, but lacks rows whose loss raised an anomaly alert.",
+        "Restore the newest good backup. If the loss was intended, acknowledge the alert.",
+        stops_refreshes=True,
+    ),
+    Risk(
+        "unscrubbed-data",
+        Effect.STOPS,
+        "Another database's data would enter the target of a scrubbed refresh.",
+        "Run the refresh instead, or select another target.",
+        stops_refreshes=True,
+    ),
+    Risk(
+        "scrub-skipped",
+        Effect.STOPS,
+        "A refresh's SQL expects the target's name from `current_database()`, so it may skip its work.",
+        "Use `current_setting('pgbr.target')` instead.",
+        stops_refreshes=True,
+    ),
+    Risk(
+        UNENCRYPTED,
+        Effect.STOPS,
+        "A change of storage would end the encryption of a database's backups or WAL.",
+        "Choose an encrypted storage.",
+    ),
+    Risk(
+        "undo-lost",
+        Effect.STOPS,
+        "Deleting a database from pgbr would end an Undo, and leave its kept data on the server.",
+        "Undo the job, or drop its kept data.",
+    ),
+    Risk(
+        "source-written",
+        Effect.UNFINISHED,
+        "A migration's source was written to during the copy, so the target lacks those changes.",
+        "Stop everything that writes to the source, and migrate again.",
+    ),
+    Risk(
+        "rows-not-migrated",
+        Effect.UNFINISHED,
+        "A migration could not read some rows, such as those of a standby's unlogged tables.",
+        "Migrate the whole database from the primary.",
+    ),
+    Risk(
+        "publication-lost",
+        Effect.UNFINISHED,
+        "A refresh could not keep one of the target's publications.",
+        "Fix the cause, and run the statements that the job lists.",
+    ),
+    # Repairs
+    Risk(
+        "skipped-triggers",
+        Effect.STOPS,
+        "A trigger would have written to a table or a column that the repair does not cover, such as a "
+        "total. Triggers do not fire during a repair.",
+        "Repair what the trigger writes in the same job.",
+    ),
+    Risk(
+        "last-copies",
+        Effect.STOPS,
+        "In a table without a key, the repair would delete the last copy of a row that may be older than "
+        "the mistake. Someone may have removed the duplicates already.",
+        "If the duplicates are gone, leave the table out with `--keep-table`.",
+    ),
+    Risk(
+        "migration-records",
+        Effect.STOPS,
+        "The repair would change the records of schema migrations, but it does not revert their definitions.",
+        "Leave the table out with `--keep-table`, or the next deployment may repeat or skip a migration.",
+    ),
+    Risk(
+        "skipped-conflicts",
+        Effect.UNFINISHED,
+        "The repair left out rows with conflicts. `--skip-conflicts` accepts this.",
+        "Check the skipped rows, and correct those that are still wrong.",
+    ),
+    Risk(
+        "overlapping-tree",
+        Effect.UNFINISHED,
+        "The nodes of a nested set overlap after the repair. `--allow-overlaps` accepts this.",
+        "The application must rebuild the tree. Until then, a node can seem to have another's children.",
+    ),
+    Risk(
+        "copied-values",
+        Effect.UNFINISHED,
+        "Other rows have copies of the mistake's wrong values.",
+        "The repair does not change copied values, so correct them in the application.",
+    ),
+    Risk(
+        "stale-counts",
+        Effect.UNFINISHED,
+        "A parent's column that counts its children disagrees with them after the repair.",
+        "Let the application count again.",
+    ),
+    Risk(
+        "stale-views",
+        Effect.UNFINISHED,
+        "The reverted transaction refreshed a materialized view, which still shows the mistake.",
+        "Run REFRESH MATERIALIZED VIEW after the repair.",
+    ),
+    Risk(
+        "edited-keys",
+        Effect.UNFINISHED,
+        "A row to delete is gone, and pgbr cannot tell whether it was deleted or got another key.",
+        "Check the table's history, and delete any that remain.",
+    ),
+    Risk(
+        "unlogged-changes",
+        Effect.UNFINISHED,
+        "The mistake may have changed an unlogged table, whose rows are neither in the WAL nor in a clone.",
+        "Check these tables, and repair them from a backup if necessary.",
+    ),
+    Risk(
+        "missing-partition",
+        Effect.UNFINISHED,
+        "Rows cannot come back, because the live table has no partition for them.",
+        "To bring back a dropped partition, restore it as a table.",
+    ),
+    Risk(
+        "incomplete-column",
+        Effect.UNFINISHED,
+        "A dropped column came back without one of its constraints, indexes or privileges.",
+        "Remove the cause, and run the statement yourself.",
+    ),
+)
+RISKS = {risk.name: risk for risk in _ROWS}
 
 
 def read_accepted(names: Iterable[str]) -> list[str]:

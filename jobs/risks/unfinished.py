@@ -11,7 +11,7 @@ from typing import Any
 from django.db.models import Q
 
 from jobs.kinds import KINDS
-from jobs.risks.risk import Effect
+from jobs.risks.table import Effect
 
 UNFINISHED = Effect.UNFINISHED.value  # Lists also accept it as a status to filter by.
 # Drills, previews and row histories share the table of restores, but leave no damage.

@@ -52,8 +52,7 @@ from jobs.restore.undo_state import (
     set_swap_flag,
 )
 from jobs.risks.found import FoundRisk
-from jobs.risks.risk import Effect
-from jobs.risks.table import accepted_risks, read_accepted
+from jobs.risks.table import Effect, accepted_risks, read_accepted
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import HandBack, JobFailed
 from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory

@@ -16,6 +16,8 @@ from pgbr.postgres.dumpfiles.patterns import pattern_problem
 COMPRESSION_LEVELS = {"zstd": (1, 22), "gzip": (1, 9), "lz4": (1, 12)}
 MAX_LIST_ITEMS = 1000
 MAX_TEXT_CHARS = 1000
+# A worker of 1.5.0 checks no risks. It fails a job that has this unknown option, before it changes anything.
+NEEDS_NEW_WORKER = "needs_a_worker_of_pgbr_2"
 
 Kind = Literal["choice", "codec", "switch", "either", "number", "text", "patterns", "sections"]
 Group = Literal["common", "what", "how", "advanced"]

@@ -14,7 +14,7 @@ from django.urls import reverse
 
 from jobs import services
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from tests.abuse.pages import Page
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.pages.conftest import browser

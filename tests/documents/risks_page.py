@@ -1,7 +1,6 @@
 """Generates the table of docs/risks.md."""
 
-from jobs.risks.risk import Effect
-from jobs.risks.table import RISKS
+from jobs.risks.table import RISKS, Effect
 from tests.workers import CHECKOUT
 
 PAGE = CHECKOUT / "docs" / "risks.md"

@@ -12,11 +12,9 @@ from psycopg.conninfo import make_conninfo
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dumpfiles.script.policy import OMITTED_STATEMENTS
-from pgbr.postgres.options import AUTO, BaseFlags, Field, describe_option, option_arguments
+from pgbr.postgres.options import AUTO, NEEDS_NEW_WORKER, BaseFlags, Field, describe_option, option_arguments
 from pgbr.postgres.restore.options import PGBR_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 
-# A worker of 1.5.0 checks no risks. It fails a job that has this unknown option, before it changes anything.
-NEEDS_NEW_WORKER = "needs_a_worker_of_pgbr_2"
 PARALLEL_FORMATS = ("custom", "directory")
 # Descriptions of the switches that are on by default, for when they are turned off.
 DISABLED_LABELS = {

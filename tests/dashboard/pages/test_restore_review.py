@@ -2,7 +2,7 @@
 
 import re
 
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from tests.dashboard.pages.forms import Form
 from tests.dashboard.pages.restore_pages import page_of
 from tests.dashboard.pages.restore_pages import shop as shop

@@ -10,7 +10,7 @@ from django.test import Client
 
 from jobs.access.secrets import encrypt
 from jobs.models import BackupJob, Database, QueuedJob, Upload
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from pgbr.postgres.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS
 from tests.dashboard.pages.conftest import Belongings, stored_backup
 from tests.dashboard.pages.forms import Form

@@ -29,7 +29,7 @@ from jobs.requests.guide.advice import advise
 from jobs.requests.guide.evidence import recent_incidents
 from jobs.requests.guide.proposal import Situation
 from pgbr.postgres.fingerprint import Fingerprint, Listing
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from pgbr.postgres.servers.free_port import free_port
 from tests import servers
 from tests.abuse.hostile import MARK, TEXT

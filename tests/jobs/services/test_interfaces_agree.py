@@ -16,7 +16,7 @@ from django.db import transaction
 from jobs.access.secrets import encrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database, PitrServer, QueuedJob, Storage
-from pgbr.postgres.restore.flags import NEEDS_NEW_WORKER
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from tests import servers
 from tests.dashboard.management.targets import DDL
 from tests.dashboard.management.targets import dump as dump
