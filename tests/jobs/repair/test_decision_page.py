@@ -129,6 +129,10 @@ def test_conflict_of_reused_keys_has_its_remedy_beside_it(backed_up):
 def test_inserted_row_that_stays_is_shown_beside_the_returning_one(backed_up):
     client = with_users(backed_up, "DELETE FROM cards; INSERT INTO cards VALUES (7, 2)")
     page = preview_period(client, backed_up, tables="cards")
+    assert "a row with the same values was inserted later" in text(page)
+    page = choose(
+        client, page, allow_duplicates="on", group=[value for value, _ in boxes(page, "group").values()]
+    )
     assert "Insert for mei 1 2 Newer row, stays 7 2" in text(page)
 
 

@@ -11,6 +11,7 @@ import pytest
 from jobs.pitr.recovery.times import format_time
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import complete_queued, shared_source
+from tests.jobs.repair.backups import warned
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 
@@ -63,7 +64,7 @@ def test_rows_are_reverted_and_the_definitions_that_stay_are_listed(repairs, mis
     shop.run("UPDATE users SET price = 7 WHERE id = 5")
     row = repairs.repair(*each(transaction))
     assert shop.run(ROWS) == [text.replace('(5,"user 5",5.25)', '(5,"user 5",7.00)') for text in before]
-    assert listed in " ".join(row.warnings)
+    assert listed in warned(row)
 
 
 def test_truncate_is_reverted_without_giving_a_new_user_old_orders(repairs):
