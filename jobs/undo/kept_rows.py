@@ -28,7 +28,7 @@ from jobs.restore.undo_state import (
     restart_keep_period,
     set_swap_flag,
 )
-from jobs.risks.found import FoundRisk
+from jobs.risks.found import RisksNotAccepted
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.risk_log import RiskLog, RiskStop
@@ -38,14 +38,6 @@ OPEN_DATABASES = """
 SELECT datname::text FROM pg_catalog.pg_database
 WHERE datname = ANY (%s::name[]) AND datallowconn AND pg_catalog.has_database_privilege(oid, 'CONNECT')
 """
-
-
-class RisksNotAccepted(Conflict):
-    """An Undo or Redo has changed nothing, because of these `risks`."""
-
-    def __init__(self, message: str, risks: list[FoundRisk]) -> None:
-        super().__init__(message)
-        self.risks = risks
 
 
 def switch_rows(
@@ -80,8 +72,7 @@ def switch_rows(
                 if isinstance(failure, HasConflicts):
                     raise Conflict(str(failure)) from failure
                 if isinstance(failure, RiskStop):
-                    risks = list(control.risks.found.values())
-                    raise RisksNotAccepted(f"{failure} Nothing was changed.", risks) from failure
+                    raise RisksNotAccepted(list(control.risks.found.values())) from failure
                 raise ServiceError(f"{failure} Nothing was changed.") from failure
             transaction.commit()
     _sync_history(row, journal)

@@ -6,30 +6,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from jobs.errors import Conflict
 from jobs.kinds import REFRESH
 from jobs.restore.access_check.swapped import SwappedAccess
 from jobs.restore.preflight.live_state import replication_risks
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.undo_state import TargetJob, UndoAction, restore_options
-from jobs.risks.found import FoundRisk
+from jobs.risks.found import RisksNotAccepted
 from jobs.runtime.summaries import warnings_of
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.introspect.target import inspect_target
 from pgbr.postgres.restore.flags import RestoreFlags
 
 
-class SwapStopped(Conflict):
-    """An Undo or Redo has `risks`, and the user has not accepted all of them."""
-
-    def __init__(self, risks: list[FoundRisk], accepted: Sequence[str]) -> None:
-        texts = [risk.text for risk in risks if risk.name not in accepted]
-        super().__init__(" ".join([*texts, "Nothing was changed."]))
-        self.risks = risks
-
-
 def require_accepted(lock: TargetLock, row: TargetJob, action: UndoAction, accepted: Sequence[str]) -> None:
-    """Raise `SwapStopped` for the risks of swapping a job's databases again.
+    """Raise `RisksNotAccepted` for the risks of swapping a job's databases again.
 
     Reversing or repeating what the job itself did to logins' access is the purpose, and no risk.
     """
@@ -42,4 +32,4 @@ def require_accepted(lock: TargetLock, row: TargetJob, action: UndoAction, accep
             remedy = "Make the privileges and policies of both databases the same first."
             risks += [replace(risk, remedy=remedy) for risk in access.risks()]
     if any(risk.name not in accepted for risk in risks):
-        raise SwapStopped(risks, accepted)
+        raise RisksNotAccepted([replace(risk, accepted=risk.name in accepted) for risk in risks])

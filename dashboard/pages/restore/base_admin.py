@@ -32,10 +32,10 @@ from jobs.history.bulk_delete import DeletionSelection
 from jobs.kinds import REFRESH
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.models.history import DRILL, REPAIR
+from jobs.risks.found import RisksNotAccepted
 from jobs.runtime.summaries import subject_of
 from jobs.undo import operations
 from jobs.undo.drop_copy import drop_copy, has_copy
-from jobs.undo.swap_risks import SwapStopped
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. Other tables are not changed."
@@ -203,7 +203,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         def do() -> HttpResponseBase:
             try:
                 result = act(row, by=current_user(request))
-            except SwapStopped as stop:
+            except RisksNotAccepted as stop:
                 asking = replace(plan, risks=stop.risks)
                 return render_page(
                     self, request, "common/confirm.html", plan.title, invalid=True, plan=asking, back=page
