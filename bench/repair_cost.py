@@ -28,7 +28,7 @@ from bench.report import Aim, Section, add_json_option, at_least, at_most, concl
 from bench.termination import exit_on_sigterm
 from tests.workers import CHECKOUT
 
-PARTS = ["distant", "update", "revert", "dump"]
+PARTS = ["distant", "update", "revert", "preview", "dump"]
 LIMITS = {
     cases.SCRATCH: 500,
     cases.SERVER_DISK: 200,
@@ -167,6 +167,9 @@ def single_rows(found: Comparison, megabytes: int, given: argparse.Namespace) ->
                 cases.write_wal(site, rows, wal)
             title = f"One updated row of {size}, after {wal:,} MB of WAL"
             found.measure("revert", title, site, partial(cases.revert_row, site, keys))
+        if "preview" in given.parts:
+            title = f"A preview of one updated row of {size}"
+            found.measure("preview", title, site, partial(cases.preview_rows, site, keys))
         if "dump" in given.parts:
             _log("Taking the dump")
             with site.turn_of(found.oldest) as instance:
@@ -204,7 +207,7 @@ def main() -> None:
         distant_tables(found, given)
     if "update" in given.parts:
         large_update(found, given.rows)
-    if "revert" in given.parts or "dump" in given.parts:
+    if {"revert", "preview", "dump"}.intersection(given.parts):
         for megabytes in sorted(given.sizes):
             single_rows(found, megabytes, given)
     found.finish()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from statistics import median
 from typing import Any
 
 from bench.instance import Instance, growth_samples, job_seconds, sampled
@@ -26,6 +27,7 @@ GROWTH = "growth of the worker (MB)"
 TRIPS = "writers' wait (round trips)"
 UNDO_TRIPS = "writers' wait for the Undo (round trips)"
 
+PREVIEWS = 7
 WRITE_PAUSE = 0.05
 ACCOUNT_BYTES = 73  # of a row without its filler, but with its index entry
 # FREEZE saves VACUUM from writing the whole table again.
@@ -62,6 +64,17 @@ def revert_row(site: Site, keys: Iterator[int], instance: Instance) -> Figures:
         _, times = _repair(instance, "--transaction", transaction)
     _require_rows(site, ["accounts"], expected)
     return times | {SCRATCH: max(scratch) / MB}
+
+
+def preview_rows(site: Site, keys: Iterator[int], instance: Instance) -> Figures:
+    """Return the median time of previews of one updated row each, which leave the rows wrong."""
+    seconds = []
+    for _ in range(PREVIEWS):
+        mistake = f"UPDATE accounts SET balance = -1 WHERE id = {next(keys)}"
+        transaction, _ = _commit(site, instance, mistake, "accounts")
+        preview = instance.result("repair", "source", "--transaction", transaction, "--preview")
+        seconds.append(job_seconds(preview))
+    return {TIME: median(seconds)}
 
 
 def row_from_dump(site: Site, keys: Iterator[int], backup: str, instance: Instance) -> Figures:
