@@ -114,12 +114,14 @@ from django.conf import settings
 from django.core.management import call_command
 from django.urls import reverse
 from django.utils.module_loading import import_string
-import jobs.kinds, dashboard.management.commands.runworker, pgbr.wsgi
+import jobs.kinds, dashboard.management.commands.runworker
 for path in [*(kind.processor for kind in jobs.kinds.KINDS), *(duty[0] for duty in settings.UPKEEP_DUTIES)]:
     import_string(path)
+print("in a worker:", sorted({"ninja", "pydantic"} & set(sys.modules)))
+import pgbr.wsgi  # Its forms read their settings from pydantic models.
 reverse("settings")
 call_command("migrate", verbosity=0, skip_checks=False, check_unapplied=True)
-print("loaded:", sorted({"ninja", "pydantic"} & set(sys.modules)))
+print("in the dashboard:", "ninja" in sys.modules)
 """
     done = subprocess.run(
         [sys.executable, "-c", script],
@@ -128,4 +130,4 @@ print("loaded:", sorted({"ninja", "pydantic"} & set(sys.modules)))
         capture_output=True,
         text=True,
     )
-    assert "loaded: []" in done.stdout, done.stdout + done.stderr
+    assert done.stdout.splitlines()[-2:] == ["in a worker: []", "in the dashboard: False"], done.stderr

@@ -88,6 +88,13 @@ def test_one_partition_can_be_selected_and_rows_of_a_dropped_partition_are_skipp
 
     assert live.ask("SELECT id FROM events ORDER BY id") == [1, 2, 11]
     assert "public.events has no partition for 1 missing row" in warned(row)
+    assert row.needs_attention
+
+    live.run("DELETE FROM events WHERE id = 11")
+    row = repair(live, "--table=events", "--accept=missing-partition")
+
+    assert live.ask("SELECT id FROM events ORDER BY id") == [1, 2, 11]
+    assert (row.unfinished, row.needs_attention) == (True, False)
 
 
 def test_child_tables_are_repaired_with_their_parent(make_live):

@@ -223,6 +223,11 @@ def test_the_target_keeps_its_publications_and_gets_none(site: Site) -> None:
     site.sql("CREATE TABLE gone ();" + lost.message.partition("made by: ")[2])
     assert site.sql("SELECT tablename FROM pg_publication_tables WHERE pubname = 'lost'") == [("gone",)]
 
+    site.edit(accept=[risk.name for risk in job.found_risks])
+    accepted = completed(site.refresh())
+    assert "publication-lost" in [risk.name for risk in accepted.found_risks]
+    assert (accepted.unfinished, accepted.needs_attention) == (True, False)
+
 
 def test_publication_keeps_its_text_whatever_the_targets_string_settings(site: Site) -> None:
     row_filter = r"WHERE (path <> 'C:\東京')" if site.server.major > 14 else ""
