@@ -26,6 +26,8 @@ def test_the_guides_warning_names_a_real_loss_and_its_statement_fixes_it(
     run(source, "CREATE ROLE report LOGIN PASSWORD 'report'", "GRANT SELECT ON orders TO report")
     page = guide("roles.md")
     name_servers(page, source, new)
+    page.step()
+    page.step(status=2)
     output = page.run()
 
     with psycopg.connect(source.url("shop", "report", "report"), autocommit=True) as session:

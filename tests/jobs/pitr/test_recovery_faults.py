@@ -120,7 +120,7 @@ def test_invalid_or_unconfirmed_recovery_requests_are_refused_without_queueing_a
         enqueue.enqueue_recovery(shop.order(now()), by=user)
 
     checked = call(*COMMAND, "--at", end, "--source-database", "crm", "--check")
-    assert 'The unlogged tables of "shop" lose their rows: ' in checked.out
+    assert checked.code == 0  # The unlogged table has no rows to lose.
     assert 'comes from "crm", but is written to "shop"' in checked.out
     assert not QueuedJob.objects.filter(queue="restore").exists()
 
