@@ -70,6 +70,8 @@ from pgbr.util.text import MAX_NAMES_SHOWN, join_first
 # Upkeep's time limits for one database and for all databases of one user. The server finishes a DROP DATABASE
 # even if the client stops waiting.
 PER_DATABASE_SECONDS, PER_USER_SECONDS = 120.0, 300
+FOR_REDO = "Anything written since the restore is set aside for Redo."
+FOR_UNDO = "Anything written since the Undo is set aside for the next one."
 MAY_BE_UNSCRUBBED = "The data from before the refresh may hold values that were not scrubbed"
 
 log = logging.getLogger(__name__)
@@ -195,8 +197,10 @@ def undo_message(row: TargetJob) -> str:
     if table := _new_table(row):
         return f"The table {table} was removed from {row.target_name}."
     if row.uses_undo_tables:
-        return f"The selected tables in {row.target_name} are back in their state before the restore."
-    message = f"{row.target_name} is back in its state before the restore.{_scheduler_note(row)}"
+        return (
+            f"The selected tables in {row.target_name} are back in their state before the restore. {FOR_REDO}"
+        )
+    message = f"{row.target_name} is back in its state before the restore. {FOR_REDO}{_scheduler_note(row)}"
     return f"{message} {MAY_BE_UNSCRUBBED}." if row.mode == REFRESH else message
 
 
@@ -207,8 +211,8 @@ def redo_message(row: TargetJob) -> str:
     if table := _new_table(row):
         return f"The table {table} is back in {row.target_name}."
     if row.uses_undo_tables:
-        return f"The selected tables in {row.target_name} have the restored rows again."
-    return f"{row.target_name} has the restored data again.{_scheduler_note(row)}"
+        return f"The selected tables in {row.target_name} have the restored rows again. {FOR_UNDO}"
+    return f"{row.target_name} has the restored data again. {FOR_UNDO}{_scheduler_note(row)}"
 
 
 def _new_table(row: TargetJob) -> object:

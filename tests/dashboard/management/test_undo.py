@@ -42,13 +42,17 @@ def test_commands_restore_undo_redo_and_drop_the_previous_database(
 
     assert "Pass --yes" in call("undo_restore", str(row.id)).err
     undone = call("undo_restore", str(row.id), "--yes")
-    assert (undone.code, undone.out.strip()) == (0, f"{shop.name} is back in its state before the restore.")
+    assert undone.code == 0
+    assert undone.out.startswith(
+        f"{shop.name} is back in its state before the restore. Anything written since"
+    )
     assert shop.number("SELECT count(*) FROM orders") == 10
 
     twice = call("undo_restore", str(row.id), "--yes")
     assert (twice.code, "already been undone" in twice.err) == (2, True)
     redone = call("undo_restore", str(row.id), "--redo", "--yes")
-    assert (redone.code, redone.out.strip()) == (0, f"{shop.name} has the restored data again.")
+    assert redone.code == 0
+    assert redone.out.startswith(f"{shop.name} has the restored data again. Anything written since the Undo")
     assert shop.number("SELECT count(*) FROM orders") == 50
     assert "was not undone" in call("undo_restore", str(row.id), "--redo", "--yes").err
     assert call("undo_restore", str(row.id), "--yes").code == 0
