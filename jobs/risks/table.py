@@ -77,8 +77,14 @@ _ROWS = (
     Risk(
         "ids-reissued",
         Effect.STOPS,
-        "A sequence would go back, and pgbr cannot advance it.",
+        "A sequence that the target still has would go back, and pgbr cannot advance it.",
         "Use a repair, or restore only the other tables (`--table`).",
+    ),
+    Risk(
+        "moved-rows",
+        Effect.STOPS,
+        "Restoring a partition would double the rows that have moved to another partition since.",
+        "Restore the whole partitioned table, or bring back only the missing rows with a repair.",
     ),
     Risk(
         "access-differs",

@@ -85,7 +85,7 @@ def _next_generation(
         return reverse_changes(transaction.session, journal, RestoreFlags.from_dict(row.flags), policy, risks)
     with translate_server_errors():
         transaction.use_monetary(journal.monetary)
-        return switch(transaction, journal).journal
+        return switch(transaction, journal, risks).journal
 
 
 def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> bool:

@@ -35,6 +35,7 @@ from jobs.restore.target_server.destination import save_history
 from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
+from jobs.runtime.risk_log import RiskStop
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
@@ -234,7 +235,7 @@ def _prepare_commit(
             # Recorded before the tables are locked: the metadata database may be slow to answer.
             save_history(job, control, temporary_name=name)
             loader.phase = "replacing rows"
-            switched = switch(transaction, journal)
+            switched = switch(transaction, journal, control.risks)
             loader.warnings[:0] = later_rows.warnings_after(session, switched.journal)
         control.check()
         lock.confirm()
@@ -247,7 +248,7 @@ def _prepare_commit(
 
 
 def _advice(failure: Exception, loader: ArchiveLoader) -> str:
-    if loader.flags.as_table or loader.lock.lost:
+    if loader.flags.as_table or loader.lock.lost or isinstance(failure, RiskStop):
         return ""
     if isinstance(failure, LockTimeout):
         return "Run the restore again when that session has finished, or raise `--lock-timeout`."

@@ -21,10 +21,12 @@ from jobs.restore.tables.exclusions import add_exclusions
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.move_rows import LiveTable
+from jobs.restore.tables.moved_rows import doubled_row_risks
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.risk_log import RiskLog
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import column_differences
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -140,12 +142,13 @@ class SwitchResult:
     emptied: list[RelationKey]
 
 
-def switch(transaction: Transaction, journal: Journal) -> SwitchResult:
+def switch(transaction: Transaction, journal: Journal, risks: RiskLog) -> SwitchResult:
     """Exchange the rows of the live tables with those in their undo tables, without committing.
 
-    This performs a table restore, undo or redo, and moves the journal to its next generation.
+    This performs a table restore, undo or redo, and moves the journal to its next generation. It raises
+    `RiskStop` before it advances a sequence.
     """
-    return _Switch(transaction, journal).run()
+    return _Switch(transaction, journal).run(risks)
 
 
 class _Switch:
@@ -156,7 +159,7 @@ class _Switch:
         self.outgoing = [table for table in journal.tables if not (table.created and self.restoring)]
         self.incoming = [table for table in journal.tables if self.restoring or not table.created]
 
-    def run(self) -> SwitchResult:
+    def run(self, risks: RiskLog) -> SwitchResult:
         affected = self._lock()
         self._as_locked = {table.oid: table for table in affected.family}
         self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
@@ -177,11 +180,21 @@ class _Switch:
                 emptied = self._exchange_rows(keys, family)
             if self.restoring and self.old.after_rows.script:
                 self._create(self.old.after_rows)
+            risks.add(*doubled_row_risks(self.session, self._with_previous_rows()))
+        risks.decide()
         for table in self.incoming:
             self.session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*self.old.undo_table(table))))
         oid = journal.save(self.session, self.new)
         sequences.advance(self.session, self.new.sequences)
         return SwitchResult(self.new, oid, emptied)
+
+    def _with_previous_rows(self) -> list[tuple[LiveTable, sql.Composed | None]]:
+        found = []
+        for table in self.incoming:
+            live = self._live_table(table)
+            previous = live.typed_subquery(self.new.undo_table(table)) if table in self.outgoing else None
+            found.append((live, previous))
+        return found
 
     def _lock(self) -> AffectedTables:
         """Lock the affected tables, and check that the selected ones still have the expected columns."""
