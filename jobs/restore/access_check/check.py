@@ -78,6 +78,7 @@ class AccessCheck:
             self._read_target()
         with self._recording_errors():
             self._after = self._read(restored)
+            self._after.adopt_spelling(self._before)
 
     def limit_to(self, replaced: Collection[RelationKey]) -> None:
         """Leave out the target's tables that a table restore does not replace.

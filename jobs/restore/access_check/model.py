@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from jobs.restore.access_check.conditions import is_same_condition
 from pgbr.postgres.database_settings import PUBLIC, DatabaseSettings
 from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege
 from pgbr.util.text import quote_identifier
@@ -32,8 +32,6 @@ PREDEFINED_PRIVILEGES = {
 DATABASE_OWNER = "pg_database_owner"
 # An imaginary group of the logins that have BYPASSRLS. No real role's name contains a null character.
 BYPASS = "\0bypass"
-CAST = re.compile(r"::(?:character varying|double precision|\w+)(?:\[\])?")
-INNERMOST_GROUP = re.compile(r"\(([^()]*)\)")
 
 
 class Name(NamedTuple):
@@ -157,14 +155,11 @@ class DatabaseAccess:
             self.objects[policy.table] = rules._replace(policies=rules.policies | admitted)
 
     def adopt_spelling(self, other: DatabaseAccess) -> None:
-        """Give each policy the conditions of its namesake in `other`, if they are only spelled differently.
-
-        PostgreSQL prints some conditions with other casts and parentheses once they have been restored.
-        """
+        """Give each policy the conditions of its namesake in `other`, if only their spelling differs."""
         for table, policies in self.policies.items():
             for name, policy in policies.items():
                 namesake = other.policies.get(table, {}).get(name)
-                if namesake and _outline(namesake.conditions) == _outline(policy.conditions):
+                if namesake and is_same_condition(namesake.conditions, policy.conditions):
                     policies[name] = policy._replace(conditions=namesake.conditions)
 
     def add_database(self, settings: DatabaseSettings) -> None:
@@ -174,18 +169,6 @@ class DatabaseAccess:
         owner = {DATABASE_OWNER: {settings.owner}}
         renamed = {rules: rename_roles(rules, owner, owner) for rules in set(self.objects.values())}
         self.objects = {name: renamed[rules] for name, rules in self.objects.items()}
-
-
-def _outline(conditions: str) -> str:
-    """Return conditions without casts, quotes, white space, and the parentheses that group no OR."""
-
-    def unwrap(group: re.Match[str]) -> str:
-        return f"{{{group[1]}}}" if " OR " in group[1] else group[1]
-
-    text, count = CAST.sub("", conditions.replace('"', "")), 1
-    while count:
-        text, count = INNERMOST_GROUP.subn(unwrap, text)
-    return "".join(text.split())
 
 
 def quote_role(name: str) -> str:

@@ -207,3 +207,25 @@ def test_policy_that_was_dropped_with_a_table_returns_without_a_risk(cli, shop):
     assert cli.run(backup, shop, "--table=orders").risks is None
 
     assert run(shop.server, "TABLE notes", shop.name, "web") == [1]
+
+
+@pytest.mark.parametrize("quoted", [False, True])
+def test_policies_that_are_printed_differently_once_restored_are_no_risk(cli, shop, quoted):
+    conditions = [
+        "EXISTS (SELECT 'x' FROM orders WHERE orders.id = notes.id)",
+        "id NOT BETWEEN 1 AND 5 OR id = 3",
+        "id BETWEEN 1 AND 5 AND (id, kind) = (1, 'a') AND NOT (id BETWEEN 7 AND 8 AND true)",
+        "id IN (id + 1, id + 2, id + 3)",
+        "kind IN ('a]', 'it''s (b)') AND kind NOT IN (current_user, 'c', 'd')",
+        "id::float8 = ANY (ARRAY[1.5, -2]) OR id::bigint IN (1, 2) OR kind::char(3) IN ('a', 'b')",
+        "CASE kind WHEN 'a' THEN true END OR id = nullif(current_setting('app.id', true), '')::int",
+        "kind IN (SELECT 'a' UNION SELECT NULL UNION SELECT 'b'::varchar) OR id IN (SELECT -1)",
+    ]
+    shop.execute("ALTER TABLE notes ADD kind varchar(9)")
+    for position, condition in enumerate(conditions):
+        shop.execute(f"CREATE POLICY p{position} ON notes USING ({condition})")
+    backup = cli.backup(shop, quote_all_identifiers=quoted)
+
+    cli.succeeds(backup, shop)
+
+    assert risks_in(cli.check(backup, shop)) == set()

@@ -31,6 +31,7 @@ from tests.jobs.restore.encrypted import vault as vault
 from tests.jobs.restore.test_access_check import server as server
 from tests.jobs.restore.test_access_check import shop as shop
 from tests.jobs.restore.test_access_risks import REVOKE, can_read, risks_of
+from tests.jobs.restore.test_roles import run
 from tests.jobs.restore.test_sequences import reap_dead_worker
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -239,3 +240,24 @@ def test_accepting_survives_a_killed_worker(cli, shop, stopped, module, step):
 
     assert oid_of(shop, shop.name) == loaded
     assert number(shop.server, row.kept_name, ORDERS) == 1
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later"),
+    [
+        ("NOT (id = 1 AND id = 2)", "(NOT id = 1) AND id = 2"),
+        ("id || ' a' = '1 a'", "id || ' a' = '1a'"),
+        ("(id / 2.0)::int = 1", "(id / 2.0)::numeric = 1"),
+    ],
+    ids=["parentheses", "literal", "cast"],
+)
+def test_policy_that_differs_only_slightly_must_be_accepted(cli, shop, earlier, later):
+    shop.execute(f'ALTER POLICY "All" ON notes USING ({earlier})')
+    backup = cli.backup(shop, format="plain")
+    shop.execute(f'ALTER POLICY "All" ON notes USING ({later})')
+
+    again = accept(cli, cli.run(backup, shop))
+
+    assert run(shop.server, "TABLE notes", shop.name, "web") == []
+    completed(accept(cli, again, "access-gained"))
+    assert run(shop.server, "TABLE notes", shop.name, "web") == [1]
