@@ -127,6 +127,11 @@ class Comparison:
                 names.append(name)
         return names
 
+    def reowned_definers(self) -> list[Name]:
+        """Return the target's SECURITY DEFINER routines that the job gives another owner."""
+        shared = sorted(self.before.definers & self.after.definers)
+        return [name for name in shared if self.after.objects[name].owner != self.before.objects[name].owner]
+
     def replaced_policies(self) -> list[Policy]:
         """Return the target's policies that the job has dropped, or given other conditions or roles."""
         replaced = []

@@ -7,7 +7,15 @@ from collections.abc import Iterator
 from functools import partial
 
 from jobs.restore.access_check.compare import Change, Comparison
-from jobs.restore.access_check.model import ALL_ROWS, OWNERSHIP, PRIVILEGES, SOME_ROWS, Name
+from jobs.restore.access_check.model import (
+    ALL_ROWS,
+    OWNERSHIP,
+    PRIVILEGES,
+    SOME_ROWS,
+    DatabaseAccess,
+    Name,
+    quote_role,
+)
 from jobs.restore.access_check.statements import Statements
 from jobs.runtime.summaries import ACCESS_PREFIX, BEFORE_SCRIPT
 from pgbr.logs import escape_controls
@@ -52,11 +60,19 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         lines = [f'{format_names(_logins(found.gains))} gained access in "{database}".']
         lines += describe_changes(found.gains, set(), HIDDEN_ROWS)
         yield _warning(lines, "To take it away,", statements().take_away(found.gains), CHANGE_TABLES)
-    if definers := found.misowned_definers():
+    reowned = found.reowned_definers()
+    if reowned:
+        script = []
+        for name in reowned:
+            owner = quote_role(found.before.objects[name].owner)
+            script.append(f"ALTER ROUTINE {name.quoted} OWNER TO {owner};")
+        yield _warning(_describe_definers(found, reowned, found.before), "To change that,", script, "")
+    if definers := [name for name in found.misowned_definers() if name not in reowned]:
         others = set(definers).difference(*(loss.names for loss in losses if loss.right == OWNERSHIP))
         script = statements().restore_definers(others)
         otherwise = CHANGE_ROUTINES if others else "run the statements of the earlier warning."
-        yield _warning(_describe_definers(found, definers), "To change that,", script, otherwise)
+        lines = _describe_definers(found, definers, found.source)
+        yield _warning(lines, "To change that,", script, otherwise)
     if not flags.no_policies and (policies := found.replaced_policies()):
         line = (
             f'these policies of "{database}" are gone or now have the source\'s conditions, so their tables '
@@ -119,13 +135,13 @@ def describe_changes(changes: list[Change], skipped: set[str], about_rows: str) 
     return [f"- {join_names(logins, len(logins))}: {text}." for text, logins in by_text.items()]
 
 
-def _describe_definers(found: Comparison, names: list[Name]) -> list[str]:
+def _describe_definers(found: Comparison, names: list[Name], expected: DatabaseAccess) -> list[str]:
     by_owners = defaultdict(set)
     for name in names:
-        by_owners[found.after.objects[name].owner, found.source.objects[name].owner].add(name)
+        by_owners[found.after.objects[name].owner, expected.objects[name].owner].add(name)
     lines = ["these SECURITY DEFINER routines have another owner, and use that role's privileges."]
-    for (owner, source), own in sorted(by_owners.items()):
-        lines.append(f'- Now run as "{owner}" instead of "{source}": {_objects("ROUTINE", own)}.')
+    for (owner, former), own in sorted(by_owners.items()):
+        lines.append(f'- Now run as "{owner}" instead of "{former}": {_objects("ROUTINE", own)}.')
     return lines
 
 

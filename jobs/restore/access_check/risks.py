@@ -59,7 +59,7 @@ def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
     gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
     gained.add_changes([change for change in found.gains if _has_existed(change, found)])
     lost.add_changes([change for change in found.losses if _has_existed(change, found)])
-    gained.add("another role runs", found.before.definers.intersection(found.misowned_definers()))
+    gained.add("another role runs", found.reowned_definers())
     wider, narrower = _sort_policies(found)
     gained.add("more rows may be visible, because these policies differ:", wider)
     lost.add("fewer rows are visible, because these policies differ:", narrower)

@@ -28,6 +28,7 @@ from tests.jobs.restore.cli import cli as cli
 from tests.jobs.restore.conftest import completed, number, stray
 from tests.jobs.restore.encrypted import KEY
 from tests.jobs.restore.encrypted import vault as vault
+from tests.jobs.restore.test_access_check import follow
 from tests.jobs.restore.test_access_check import server as server
 from tests.jobs.restore.test_access_check import shop as shop
 from tests.jobs.restore.test_access_risks import REVOKE, can_read, risks_of
@@ -261,3 +262,24 @@ def test_policy_that_differs_only_slightly_must_be_accepted(cli, shop, earlier, 
     assert run(shop.server, "TABLE notes", shop.name, "web") == []
     completed(accept(cli, again, "access-gained"))
     assert run(shop.server, "TABLE notes", shop.name, "web") == [1]
+
+
+@pytest.mark.parametrize("cause", ["option", "later change"])
+def test_routine_that_would_run_as_another_role_must_be_accepted(cli, shop, cause):
+    limit = "ALTER FUNCTION who OWNER TO pg_monitor"
+    shop.execute("CREATE FUNCTION who() RETURNS name SECURITY DEFINER RETURN current_user")
+    if cause == "option":
+        shop.execute(limit)
+    backup = cli.backup(shop)
+    shop.execute(limit)
+    options = ["--no-owner", "--accept=access-lost"] if cause == "option" else []
+
+    row = cli.run(backup, shop, *options)
+    assert number(shop.server, shop.name, "SELECT who()") == "pg_monitor"
+    again = accept(cli, row, "access-lost")
+    assert number(shop.server, shop.name, "SELECT who()") == "pg_monitor"
+
+    row = completed(accept(cli, again, "access-lost", "access-gained"))
+    assert number(shop.server, shop.name, "SELECT who()") == servers.SUPERUSER
+    follow(shop, row.warnings)
+    assert number(shop.server, shop.name, "SELECT who()") == "pg_monitor"
