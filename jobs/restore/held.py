@@ -17,6 +17,7 @@ from jobs.restore.target_server.destination import DestinationSpec, drop_leftove
 from jobs.restore.target_server.lock import TargetLock
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import backend_pid
+from pgbr.postgres.database_settings import printable, read_settings
 from pgbr.util.text import format_bytes
 
 SIZE = "SELECT pg_catalog.pg_database_size(%s::name)"
@@ -32,6 +33,19 @@ class Held:
     incomplete_tables: list[str]
     source_identifier: str
     source_name: str
+    target_traits: list[str]
+
+    def fits_target(self, lock: TargetLock) -> bool:
+        """Return whether the target still has all that the held database has copied from it."""
+        return set(self.target_traits).issubset(_target_traits(lock))
+
+
+def _target_traits(lock: TargetLock) -> list[str]:
+    """Return the target's owner and the names of its settings. Their values may be secret."""
+    target = read_settings(lock.any_session, lock.name)
+    if target is None:
+        return []
+    return [f"owner {printable(target.owner)}", *(setting.label for setting in target.settings.values())]
 
 
 def hold_database(lock: TargetLock, row: RestoreJob, spec: DestinationSpec, name: str) -> dict[str, Any]:
@@ -42,7 +56,7 @@ def hold_database(lock: TargetLock, row: RestoreJob, spec: DestinationSpec, name
         f'The loaded database "{name}" ({format_bytes(size)}) is held for {HOLD_HOURS} hours, so that a '
         f"re-run only has to swap it in. To drop it now, run `{command(f'undo {row.pk} --drop')}`."
     )
-    return asdict(Held(size, note, list(spec.incomplete_tables), *spec.source))
+    return asdict(Held(size, note, list(spec.incomplete_tables), *spec.source, _target_traits(lock)))
 
 
 def close_database(lock: TargetLock, name: str) -> None:

@@ -45,7 +45,7 @@ from pgbr.postgres.introspect.target import inspect_target
 
 
 def swap_held(job: Job, request: RestoreRequest, lock: TargetLock, control: JobControl) -> Outcome | None:
-    """Decide every risk again and swap the held database in. Return None if no job holds one.
+    """Decide every risk again and swap the held database in. Return None if no job holds one that fits.
 
     If this fails, the database is still held.
     """
@@ -55,6 +55,8 @@ def swap_held(job: Job, request: RestoreRequest, lock: TargetLock, control: JobC
     if not (holder and holder.held and name and settings):
         return None
     held = Held(**holder.held)
+    if not held.fits_target(lock):
+        return None
     spec = DestinationSpec(
         "replace",
         True,

@@ -283,3 +283,21 @@ def test_routine_that_would_run_as_another_role_must_be_accepted(cli, shop, caus
     assert number(shop.server, shop.name, "SELECT who()") == servers.SUPERUSER
     follow(shop, row.warnings)
     assert number(shop.server, shop.name, "SELECT who()") == "pg_monitor"
+
+
+@pytest.mark.parametrize(
+    ("change", "query", "expected"),
+    [
+        ("OWNER TO migrator", "SELECT pg_has_role('migrator', 'pg_database_owner', 'USAGE')", True),
+        ("RESET statement_timeout", "SHOW statement_timeout", "0"),
+    ],
+    ids=["owner", "setting"],
+)
+def test_accepting_does_not_bring_back_what_the_target_has_lost(cli, shop, backup, change, query, expected):
+    shop.execute(f'ALTER DATABASE "{shop.name}" SET statement_timeout = 77000')
+    row = cli.run(backup, shop)
+    shop.execute(f'ALTER DATABASE "{shop.name}" {change}')
+
+    completed(accept(cli, row, "access-lost", "access-gained"))
+
+    assert number(shop.server, shop.name, query) == expected
