@@ -197,7 +197,7 @@ def _previous_refresh_warnings(row: RestoreJob) -> list[str]:
         return []
     refreshes = RestoreJob.objects.filter(mode=REFRESH, database=row.database_id, target_name=row.target_name)
     previous = refreshes.filter(status=Status.COMPLETED).order_by("created_at").last()
-    return warnings_of(previous) if previous else []
+    return warnings_of(previous) if previous and not previous.undone_at else []
 
 
 def _database_properties(spec: RestoreSpec, lock: TargetLock, control: JobControl) -> DatabaseProperties:

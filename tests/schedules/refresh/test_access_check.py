@@ -5,6 +5,7 @@ import pytest
 
 from jobs.restore.refresh.access import TargetAccess
 from jobs.restore.refresh.policies import TargetPolicies
+from jobs.undo.operations import undo
 from tests.jobs.restore.conftest import completed
 from tests.jobs.restore.test_access_check import named, reports, script_in
 from tests.schedules.refresh.test_own_roles import (
@@ -134,3 +135,15 @@ def test_grant_on_a_new_column_is_reported_and_does_not_hide_a_counterpart(site)
         as_application(site, "SELECT phone FROM notes")
     follow_advice(site, job)
     as_application(site, "SELECT phone FROM notes; TABLE cards")
+
+
+def test_refresh_stops_again_for_access_that_an_undone_one_took(site):
+    site.sql(GRANTED_TABLE.replace("ALL", "SELECT"))
+    site.edit(refresh_sql='REVOKE SELECT ON notes FROM "Stg App"')
+    job = accept_stopped(site, site.refresh(), "access-lost")
+    undo(job, by=job.user)
+
+    stopped = site.refresh()
+
+    assert as_application(site, IDS) == [(None,)]
+    assert "--accept access-lost" in stopped.error
