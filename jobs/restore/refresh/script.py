@@ -68,8 +68,13 @@ def script_warnings(text: str) -> list[str]:
 
 
 def expects_own_name(text: str, target: str) -> bool:
-    """Return whether the SQL reads its database's name, and has the target's name as a string or pattern."""
-    return bool(script_warnings(text) and re.search(rf"'[%^]?{re.escape(target)}[%$]?'", text))
+    """Return whether the SQL may compare its database's name with the target's, as a string or pattern."""
+    name = rf"'[%^]?{re.escape(target)}[%$]?'"
+    # A guard against another database, or a later argument of format(), expects nothing.
+    guard = rf"current_database\(\)\s*(?:=|<>|!=)\s*(?!{name})'"
+    argument = r"',\s*current_database\(\)\s*[,)]"
+    rest = re.sub(f"{guard}|{argument}", "'", text, flags=re.IGNORECASE)
+    return bool(script_warnings(rest) and re.search(name, text))
 
 
 def parse_script(text: str) -> list[Statement]:

@@ -75,3 +75,16 @@ def test_a_table_that_needs_an_untrusted_extension_has_two_remedies(site: Site) 
         assert site.sql("TABLE places", role=servers.APP) == []
     finally:
         site.sql("DROP TABLE places; DROP EXTENSION cube CASCADE", "shop")
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "ASSERT current_database() <> 'shop'",
+        "EXECUTE format('COMMENT ON DATABASE %I IS NULL', current_database())",
+    ],
+    ids=["guard", "argument"],
+)
+def test_the_targets_name_as_a_value_is_no_risk(site: Site, use: str) -> None:
+    site.edit(refresh_sql=f"DO $$ BEGIN {use}; END $$; UPDATE crm.notes SET body = 'staging'; {UPDATE}")
+    assert_refresh_scrubs(site)
