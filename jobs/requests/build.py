@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from django.contrib.auth.models import User
+from django.db.models import Q
 
 from jobs.access.audit import object_type_of
 from jobs.databases.conninfo import conninfo_for
@@ -117,16 +118,14 @@ def build_recovery(
 def default_source_database(name: str, server: PitrServer, user: User) -> str:
     """Return the name on the server of the database to recover, if the user gave only `name`.
 
-    This is the registered database `name`. If only a server ever had that name, it is the database that
-    connects to the server. Raise `InvalidValue` if pgbr would have to guess.
+    This is the registered database `name`. If only a server has that name, it is the database through which
+    pgbr has always connected to the server. Raise `InvalidValue` if pgbr would have to guess.
     """
     database: Database | None
     try:
         database = find_database(user, name)
     except NotFound:
-        # A server keeps the name of a deleted database, but connects through another one.
-        deletions = ActivityEvent.objects.filter(action="delete", object_type=object_type_of(Database))
-        database = None if deletions.filter(object_name=name).exists() else server.database
+        database = None if _has_changed_connection(server) else server.database
     if database is None or not database.sealed_url:
         raise InvalidValue(
             "source_database",
@@ -134,3 +133,14 @@ def default_source_database(name: str, server: PitrServer, user: User) -> str:
             "with `--source-database`.",
         )
     return conninfo_for(database).dbname
+
+
+def _has_changed_connection(server: PitrServer) -> bool:
+    """Return whether a server has connected through several databases. It may be named after the first."""
+    events = ActivityEvent.objects.filter(
+        Q(object_id=str(server.pk)) | Q(object_name=server.name),
+        object_type=object_type_of(server),
+        action__in=["enable", "change"],
+        detail__has_key="database",
+    )
+    return len({detail["database"] for detail in events.values_list("detail", flat=True)}) > 1

@@ -21,7 +21,7 @@ from tests.jobs.restore.conftest import number
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
-@pytest.mark.parametrize("cause", ["import", "deletion"])
+@pytest.mark.parametrize("cause", ["import", "deletion", "renaming and deletion"])
 def test_without_the_named_database_its_name_on_the_server_is_asked_for(
     source, shop, superuser, call, tmp_path, cause
 ):
@@ -37,6 +37,8 @@ def test_without_the_named_database_its_name_on_the_server_is_asked_for(
         Database.objects.filter(name="shop").delete()
         import_servers(server.storage, by=superuser)
     else:
+        if cause == "renaming and deletion":
+            Database.objects.filter(pk=shop.pk).update(name="old shop")
         delete_database(shop, by=superuser)
         assert PitrServer.objects.get().database.name == "new"
     at = windows_of(PitrServer.objects.get())[-1].end.isoformat()
