@@ -114,7 +114,9 @@ def test_row_that_was_saved_under_another_key_is_found_among_many(make_live, mon
     monkeypatch.setattr(added_rows, "MAX_CANDIDATES", 10)
     live = make_live(BANK)
     live.run("UPDATE entries SET id = -1 WHERE id = 500")
-    assert "resemble 1 inserted row" in warned(repair(live, "--table=entries", "--where=id=500"))
+    options = "--table=entries", "--where=id=500"
+    assert "--allow-duplicates" in failure(live, *options).error
+    assert "resemble 1 inserted row" in warned(repair(live, *options, "--allow-duplicates"))
 
 
 def test_condition_on_an_integer_sends_few_rows_and_keeps_the_checks(make_live, monkeypatch):

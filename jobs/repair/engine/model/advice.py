@@ -159,6 +159,8 @@ class Advice:
             yield ADJUST_ADVICE.format(shlex.quote(report.counters[0]))
         if report.edited_columns:
             yield f"To bring deleted rows back without their edits, use `{report.discard_options}`."
+        if any(conflict.reason == reasons.REINSERTED for conflict in report.conflicts):
+            yield reasons.REMEDIES[reasons.REINSERTED].resolving
         if any(conflict.columns for conflict in self.remaining):
             yield KEEP_ADVICE
         if self.against_skipping:
