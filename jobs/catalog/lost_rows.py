@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
-from jobs.catalog.open_alerts import open_alarms, same_database
+from jobs.catalog.open_alerts import last_good_before, open_alarms, same_database
 from jobs.models import BackupJob
 from pgbr.postgres.fingerprint import ROWS, parse_fingerprint
 
@@ -17,12 +18,13 @@ SHRINK_FACTOR = 0.5  # A table has lost rows if at most this share of them is le
 
 @dataclass(frozen=True)
 class Loss:
-    """A table that had `earlier_rows` until the backup `raised_by`."""
+    """A table that had `earlier_rows` at `intact_at`, and had lost them in the backup `raised_by`."""
 
     table: str
     earlier_rows: int
     sentence: str
     raised_by: BackupJob
+    intact_at: datetime
 
 
 def open_losses(backup: BackupJob) -> list[Loss]:
@@ -33,7 +35,10 @@ def open_losses(backup: BackupJob) -> list[Loss]:
     for row in alerted.order_by("completed_at"):
         for sentence in row.alarm or ():
             if match := STORED_LOSS.fullmatch(sentence):
-                losses.append(Loss(match[1], int(match[2].replace(",", "")), sentence, row))
+                # Backups with other options were not compared, so one of them may already lack the rows.
+                good = last_good_before(row)
+                intact_at = (good and good.completed_at) or row.created_at
+                losses.append(Loss(match[1], int(match[2].replace(",", "")), sentence, row, intact_at))
     return losses
 
 
@@ -43,8 +48,7 @@ def losses_in(backup: BackupJob, losses: Sequence[Loss]) -> list[Loss]:
     counts = fingerprint.kinds[ROWS].named if fingerprint and ROWS in fingerprint.kinds else {}
     found = []
     for loss in losses:
-        lost_at = loss.raised_by.completed_at
-        if lost_at is None or backup.completed_at is None or backup.completed_at < lost_at:
+        if backup.completed_at is None or backup.completed_at <= loss.intact_at:
             continue
         count = counts.get(loss.table, "").partition(" ")[0]
         if count.isdecimal():

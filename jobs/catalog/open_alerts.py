@@ -75,7 +75,7 @@ class OpenAlerts:
 
     def _alert(self, raised_by: BackupJob) -> OpenAlert:
         if raised_by.id not in self._alerts:
-            self._alerts[raised_by.id] = OpenAlert(raised_by, _last_good(raised_by))
+            self._alerts[raised_by.id] = OpenAlert(raised_by, last_good_before(raised_by))
         return self._alerts[raised_by.id]
 
 
@@ -85,7 +85,7 @@ def same_database(backup: BackupJob) -> Q:
     return Q(database=None, user_id=backup.user_id, database_name=backup.database_name)
 
 
-def _last_good(raised_by: BackupJob) -> BackupJob | None:
+def last_good_before(raised_by: BackupJob) -> BackupJob | None:
     rows = BackupJob.objects.filter(same_database(raised_by), ~BASE_BACKUPS).defer("log", "manifest")
     earlier = good_backups(rows).filter(completed_at__lt=raised_by.completed_at).order_by("-completed_at")
     # Only backups with the same options were compared, so a newer one with others may lack the data too.

@@ -147,6 +147,6 @@ def test_preflight_suggests_an_earlier_backup_if_the_table_is_empty_in_the_chose
     target = cli.target(SOURCE + "INSERT INTO orders SELECT generate_series(2, 5000)")
     earlier = cli.backup(target)
     target.execute("DELETE FROM orders")
-    warning = findings_text(cli.check(cli.backup(target), target, "--table=orders"), "warn")
-    assert "public.orders" in warning
-    assert str(earlier.id) in warning
+    risk = findings_text(cli.check(cli.backup(target), target, "--table=orders"), "stop")
+    assert "public.orders" in risk
+    assert str(earlier.id) in risk

@@ -25,7 +25,7 @@ def test_check_and_lists_mark_the_backups_since_an_open_alert_and_name_the_last_
     live = make_live("CREATE TABLE orders AS SELECT generate_series(1, 50) AS id")
     name, user, good = live.database.name, live.database.user, back_up(live)
     live.run("TRUNCATE orders")
-    back_up(live, format="tar")  # It has nothing to be compared with, and must not pass for good.
+    other = back_up(live, format="tar")  # It has nothing to be compared with, and must not pass for good.
     alerted, later = back_up(live), back_up(live)
     back_up(live, live.backup.database, schema_only=True)  # The alert does not concern other databases.
     assert later.alarm is None
@@ -52,8 +52,9 @@ def test_check_and_lists_mark_the_backups_since_an_open_alert_and_name_the_last_
     ):
         assert browser(user).get(page).text.count(link) == count, page
 
-    live.backup = later
-    assert str(good.id) in str(live.restore("--table=orders").warnings)
+    for backup in (other, later):
+        live.backup = backup
+        assert str(good.id) in live.enqueue("--table=orders", "--yes").err
     live.backup = good
     assert "anomaly" not in str(live.restore("--table=orders").warnings)
     assert live.ask("SELECT count(*) FROM orders") == [50]
