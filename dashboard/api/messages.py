@@ -30,6 +30,8 @@ REQUESTS = {
     "drill": "POST backups/{}/drills",
     "drill_pitr": "POST pitr/servers/{}/drills",
     "edit_database --sslmode": "PATCH databases/{} sslmode",
+    "edit_schedule --accept": "PATCH schedules/{} accept",
+    "edit_schedule --refresh": "PATCH schedules/{} confirm_refresh",
     "edit_schedule --rerun-failed": "PATCH schedules/{} rerun_failed",
     "enable_pitr": "POST pitr/servers",
     "enable_pitr --no-enable --recovery-setting": "PATCH pitr/servers/{} recovery_settings",

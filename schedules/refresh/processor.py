@@ -139,9 +139,8 @@ def _load(job: Job) -> Refresh:
 
 def _lasting_acceptance(schedule: Schedule, stopping: list[str]) -> str:
     """Return a sentence with the command that makes a schedule accept the risks that stopped its refresh."""
-    names = sorted({*schedule.accept, *stopping})
-    words = shlex.join([schedule.name, *(f"--accept={name}" for name in names)])
-    return f"To accept that in every refresh, run `{command('schedule edit')} {words}`."
+    name, risks = shlex.quote(schedule.name), ",".join(sorted({*schedule.accept, *stopping}))
+    return f"To accept that in every refresh, run `{command('schedule edit')} {name} --accept {risks}`."
 
 
 def _may_be_source(lock: TargetLock, source: Conninfo, stored: BackupFile) -> bool:

@@ -87,10 +87,10 @@ def require_refreshable(schedule: Schedule) -> Conninfo:
     conninfo, address = _check_target(schedule.database, target)
     # Up to 1.5.0, most addresses were confirmed without a pooler's user name.
     if schedule.refresh_address not in (address, address.removeprefix(f"{conninfo.user}@")):
-        words = shlex.join([schedule.name, f"--refresh={target.name}"])
+        name, target_name = shlex.quote(schedule.name), shlex.quote(target.name)
         raise ServiceError(
             f"The URL of {target.name!r} no longer leads to {schedule.refresh_address}. To refresh {address} "
-            f"instead, confirm it in the schedule's form, or run `{command('schedule edit')} {words}`."
+            f"instead, run `{command('schedule edit')} {name} --refresh {target_name}`."
         )
     return conninfo
 

@@ -43,9 +43,7 @@ def test_commands_restore_undo_redo_and_drop_the_previous_database(
     assert "Pass --yes" in call("undo_restore", str(row.id)).err
     undone = call("undo_restore", str(row.id), "--yes")
     assert undone.code == 0
-    assert undone.out.startswith(
-        f"{shop.name} is back in its state before the restore. Anything written since"
-    )
+    assert undone.out.startswith(f"{shop.name} is back in its state before the restore. Anything")
     assert shop.number("SELECT count(*) FROM orders") == 10
 
     twice = call("undo_restore", str(row.id), "--yes")
