@@ -24,7 +24,7 @@ from jobs.restore.preflight.live_state import missing_rows_risks, replication_ri
 from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
 from jobs.restore.preflight.money import FormatCheck
-from jobs.restore.preflight.outside_objects import outside_risks
+from jobs.restore.preflight.outside_objects import missing_objects, outside_risk, script_warning
 from jobs.restore.preflight.privileges import plan_privileges
 from jobs.restore.preflight.run import (
     blocking_findings,
@@ -295,7 +295,10 @@ def _find_risks(result: PreflightResult, spec: RestoreSpec, inside: Session | No
         return []
     risks: list[FoundRisk] = []
     if flags.restores_definitions and (spec.outside_objects or flags.schemas or flags.exclude_schemas):
-        risks += outside_risks(spec.outside_objects, toc, created, None if result.plan.via_swap else inside)
+        loaded = None if result.plan.via_swap else inside
+        if missing := missing_objects(spec.outside_objects, toc, created, loaded):
+            risks.append(outside_risk(missing))
+            result.warnings.append(script_warning(missing))
     is_refresh = flags.may_enter_scrubbed_target  # It gives the loaded database its target's access later.
     if inside is None or not facts.tables or is_refresh:
         return risks

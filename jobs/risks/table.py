@@ -105,7 +105,7 @@ _ROWS = (
         Effect.UNFINISHED,
         "The target lacks triggers, policies or other objects that depend on the restored schemas from "
         "outside.",
-        "Run the statements that the job lists.",
+        "Run the statements in the job's warnings.",
     ),
     # Backups, refreshes, settings and migrations
     Risk(

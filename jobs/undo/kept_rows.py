@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 from jobs.errors import Conflict, ServiceError
 from jobs.models import MigrationJob, RestoreJob
+from jobs.queue.history import without_private_parts
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.repair.engine.operations import journal_report, reverse_changes
 from jobs.repair.engine.planning.policy import Policy
@@ -148,7 +149,7 @@ def _sync_history(row: TargetJob, journal: Journal) -> bool:
     if isinstance(row, RestoreJob) and journal.repair and journal.generation > 1:
         report = journal_report(journal)
         remarks = {"warnings": report.warnings, "risks": [risk.as_dict() for risk in report.risks]}
-        row.repair = (row.repair or {}) | {"undo": report.as_dict() | remarks}
+        row.repair = (row.repair or {}) | {"undo": report.as_dict() | without_private_parts(remarks)}
         fields.append("repair")
     row.save(update_fields=fields)
     return differs

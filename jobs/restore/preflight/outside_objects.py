@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 from jobs.risks.found import FoundRisk
@@ -9,15 +10,17 @@ from jobs.runtime.summaries import BEFORE_SCRIPT
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dump.outside_objects import OutsideObject, existing_objects
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.util.private_text import private
 from pgbr.util.text import format_names
 
 TABLE_PARTS = ("TRIGGER", "POLICY", "FK CONSTRAINT")
+TRIGGER_ARGUMENTS = re.compile(r"(EXECUTE (?:FUNCTION|PROCEDURE) .+?\()('.*')(?=\);$)", re.DOTALL)
 
 
-def outside_risks(
+def missing_objects(
     recorded: Sequence[OutsideObject], toc: Toc | None, restored: Toc | None, inside: Session | None
-) -> Iterator[FoundRisk]:
-    """Yield a risk for the missing objects that the source has `recorded`, or that a selection leaves out.
+) -> list[OutsideObject]:
+    """Return the missing objects that the source has `recorded`, or that a selection leaves out.
 
     `restored` is the part of `toc` that the job creates. Both are None for a script. `inside` is a session
     in the database that is loaded, or None if that is a new one.
@@ -29,11 +32,21 @@ def outside_risks(
         names = {f"{entry.schema}.{entry.name.partition('(')[0]}" for entry in restored.entries}
         candidates = [one for one in recorded if names.intersection(one.needs)]
         candidates += _left_out(toc, restored, existing)
-    if missing := [one for one in candidates if (one.kind, one.schema, one.name) not in existing]:
-        labels = list(map(str, missing))
-        message = f"These objects depend on restored ones, but are not restored: {format_names(labels)}."
-        remedy = "\n".join([f"Once their tables exist, {BEFORE_SCRIPT}", *(one.statement for one in missing)])
-        yield FoundRisk("outside-objects", message, labels, remedy=remedy)
+    return [one for one in candidates if (one.kind, one.schema, one.name) not in existing]
+
+
+def outside_risk(missing: Sequence[OutsideObject]) -> FoundRisk:
+    labels = list(map(str, missing))
+    message = f"These objects depend on restored ones, but are not restored: {format_names(labels)}."
+    return FoundRisk("outside-objects", message, labels)
+
+
+def script_warning(missing: Sequence[OutsideObject]) -> str:
+    """Return a warning with the objects' SQL. A trigger's arguments can be secrets, as a webhook's are."""
+    lines = [f"Some dependent objects are missing. Once their tables exist, {BEFORE_SCRIPT}"]
+    for one in missing:
+        lines.append(TRIGGER_ARGUMENTS.sub(lambda found: found[1] + private(found[2]), one.statement))
+    return "\n".join(lines)
 
 
 def _left_out(toc: Toc, restored: Toc, existing: set[tuple[str, str, str]]) -> Iterator[OutsideObject]:

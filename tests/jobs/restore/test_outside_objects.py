@@ -5,6 +5,7 @@ import pytest
 
 from jobs.catalog.storages import default_storage
 from jobs.models import Storage
+from jobs.runtime.private_details import show_details
 from pgbr.crypto import age
 from tests import servers
 from tests.jobs.restore.cli import call as call
@@ -35,6 +36,13 @@ def definitions(cli, target):
     return [line for line in text.splitlines() if not line.startswith("\\")]
 
 
+def script(row):
+    """Return the SQL in a job's warnings, as the user who started the job sees it."""
+    show_details(row, row.user)
+    (warning,) = [one for one in row.warnings if "dependent objects" in one]
+    return warning.partition("\n")[2]
+
+
 @pytest.fixture
 def project(cli):
     return cli.target(PROVIDER + APPLICATION)
@@ -55,8 +63,9 @@ def test_restore_into_a_new_project_is_unfinished_and_its_statements_finish_it(c
     assert (row.status, row.needs_attention) == ("completed", True), row.error
     (risk,) = row.found_risks
     assert (risk.name, len(risk.objects)) == ("outside-objects", 5)
+    assert "s3cret" not in str([row.risks, row.warnings])
     with psycopg.connect(target.server.url(target.name, servers.APP)) as session:
-        session.execute(risk.remedy.partition("\n")[2].encode())
+        session.execute(script(row).encode())
     assert definitions(cli, target) == definitions(cli, project)
     target.execute("INSERT INTO auth.users VALUES (7)")
     assert number(target.server, target.name, "SELECT id FROM profiles") == 7
@@ -84,6 +93,6 @@ def test_selecting_a_schema_of_a_whole_source_names_them_too(cli, project, job):
         row = cli.run(project, target, *RECIPE, "--dump-schema=public")
 
     assert row.needs_attention, row.error
-    target.execute(row.found_risks[0].remedy.partition("\n")[2])
+    target.execute(script(row))
     target.execute("INSERT INTO auth.users VALUES (7, 1)")
     assert number(target.server, target.name, "SELECT id FROM profiles") == 7
