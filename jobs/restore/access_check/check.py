@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 import psycopg
 
 from jobs.restore.access_check.compare import Comparison, resolve_roles
-from jobs.restore.access_check.live import OWN_ROLES, read_access, read_roles
+from jobs.restore.access_check.live import OWN_ROLES, read_access, read_privileges, read_roles
 from jobs.restore.access_check.model import PUBLIC_SCHEMA, DatabaseAccess
 from jobs.restore.access_check.recorded import RecordedAccess
 from jobs.restore.access_check.report import access_warnings
@@ -22,7 +22,7 @@ from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.summaries import ACCESS_PREFIX
-from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.client.errors import PgToolsError, QueryFailed
 from pgbr.postgres.database_settings import read_settings
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.toc import major_of
@@ -61,6 +61,7 @@ class AccessCheck:
         self._recorded = RecordedAccess()
         self._before, self._after = DatabaseAccess(), DatabaseAccess()
         self._error = ""
+        self._policy_error = ""  # why only the target's privileges could be read
 
     def before_load(self) -> None:
         if not self._is_needed:
@@ -109,6 +110,11 @@ class AccessCheck:
             source_roles, unread = self._read_source_roles(), []
         except (JobFailed, PgToolsError, StoreError) as error:
             source_roles, unread = None, [f"{ONLY_TARGET_LOGINS} {first_line(error)}"]
+        if self._policy_error:  # Assume that they are unchanged, so that the privileges are still compared.
+            unread.append(f"{DID_NOT_FINISH} {self._policy_error}")
+            for policies in self._after.policies.values():
+                for policy in policies.values():
+                    self._before.add_policy(policy)
         comparison = Comparison(
             self._after,
             self._before,
@@ -140,9 +146,14 @@ class AccessCheck:
         risks.add(*as_damage(damage))
 
     def _read_target(self) -> None:
-        with self._recording_errors():
-            self._before = self._read(self._loader.lock.name)
-            self._add_database(self._before, self._loader.lock.name)
+        lock, control = self._loader.lock, self._loader.control
+        with self._recording_errors(), cancellable_session(lock, lock.name, control) as session:
+            try:
+                self._before = read_access(session)
+            except QueryFailed as error:
+                control.check()
+                self._before, self._policy_error = read_privileges(session), first_line(error)
+            self._add_database(self._before, lock.name)
 
     def _read(self, name: str) -> DatabaseAccess:
         with cancellable_session(self._loader.lock, name, self._loader.control) as session:

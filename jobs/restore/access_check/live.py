@@ -68,6 +68,14 @@ LOGINS = "SELECT rolname::text FROM pg_roles WHERE rolcanlogin"
 
 def read_access(session: Session) -> DatabaseAccess:
     """Return the rules of the schemas, relations, types and routines in the session's database."""
+    access = read_privileges(session)
+    for policy in read_policies(session):
+        access.add_policy(policy)
+    return access
+
+
+def read_privileges(session: Session) -> DatabaseAccess:
+    """Return those rules without the policies, whose conditions cannot be read while a table is locked."""
     with read_only_transaction(session):
         rows = session.execute(RULES).fetchall()
         oids: set[str] = set()
@@ -89,8 +97,6 @@ def read_access(session: Session) -> DatabaseAccess:
                 access.columns[name] = columns
             elif secured:
                 access.definers.add(name)
-    for policy in read_policies(session):
-        access.add_policy(policy)
     return access
 
 

@@ -229,3 +229,18 @@ def test_policies_that_are_printed_differently_once_restored_are_no_risk(cli, sh
     cli.succeeds(backup, shop)
 
     assert risks_in(cli.check(backup, shop)) == set()
+
+
+def test_privileges_are_compared_while_a_lock_hides_the_policies(cli, shop):
+    shop.execute('ALTER POLICY "All" ON notes USING (id > 0)')
+    backup = cli.backup(shop)
+    shop.execute(REVOKE)
+
+    with psycopg.connect(shop.server.superuser_url(shop.name)) as holder:
+        holder.execute("LOCK notes")
+        row = cli.restores.take(shop.registration, backup, "replace", shop.name)
+        holder.close()
+
+    assert not can_read(shop, "web")
+    assert risks_of(row) == {"access-gained": False}
+    assert "notes" not in row.found_risks[0].message
