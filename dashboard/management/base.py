@@ -237,7 +237,7 @@ def _migration_lines(migration: MigrationJob) -> Iterator[tuple[str, str]]:
         yield "method", method
     if migration.source_writes and not migration.source_changed:  # Otherwise it is among the risks.
         yield "source", migration.source_writes["message"]
-    if not obstacle(migration):
+    if not (obstacle(migration) or migration.needs_attention):
         switch = command(f"database switch-over {migration.id}")
         yield "next", f"`{switch}` points {migration.source_database_name} at the target"
 

@@ -87,6 +87,13 @@ _ROWS = (
         "Restore the whole partitioned table, or bring back only the missing rows with a repair.",
     ),
     Risk(
+        "definitions-lost",
+        Effect.STOPS,
+        "An Undo would drop a recreated table whose privileges, policies, constraints or triggers have "
+        "changed since. Redo creates it as it was in the backup.",
+        "Note those changes, so that you can repeat them after a Redo.",
+    ),
+    Risk(
         "access-differs",
         Effect.UNFINISHED,
         "Logins have the wrong access to objects that the job added to a database in use, or a load "
@@ -98,7 +105,7 @@ _ROWS = (
         Effect.UNFINISHED,
         "The server refused a setting, an owner, a role or a membership, an object of a restored table could "
         "not be recreated, or an extension's background jobs have stopped.",
-        "Follow the advice in the job's warnings.",
+        "Remove the cause that the job's warnings name, and do that step yourself.",
     ),
     Risk(
         "outside-objects",
@@ -170,9 +177,9 @@ _ROWS = (
     Risk(
         "skipped-triggers",
         Effect.STOPS,
-        "A trigger would have written to a table or a column that the repair does not cover, such as a "
-        "total. Triggers do not fire during a repair.",
-        "Repair what the trigger writes in the same job.",
+        "A trigger would have written to a table or a column that the job does not cover, such as a "
+        "total. Triggers do not fire during a repair or a table restore.",
+        "Include what the trigger writes in the same job.",
     ),
     Risk(
         "last-copies",
@@ -198,6 +205,12 @@ _ROWS = (
         Effect.UNFINISHED,
         "The nodes of a nested set overlap after the repair. `--allow-overlaps` accepts this.",
         "The application must rebuild the tree. Until then, a node can seem to have another's children.",
+    ),
+    Risk(
+        "likely-duplicates",
+        Effect.UNFINISHED,
+        "Rows that come back resemble inserted rows that the repair leaves in place.",
+        "If those replaced them, leave the deleted rows out with `--where`, or revert the inserts too.",
     ),
     Risk(
         "copied-values",

@@ -80,7 +80,8 @@ class Journal:
     partitions, and `linked` the existing tables at either end of a foreign key that they create.
     `reset_privileges` is true if the steps grant the privileges of what they create. `monetary` is the
     lc_monetary of the steps and of the undo tables' text, or "" for the session's own. `exclusions` keep
-    created tables out of publications.
+    created tables out of publications. `definitions` are those that the created relations got (see
+    `later_definitions`). Journals of 1.5.0 and earlier have none.
 
     The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.engine`).
     """
@@ -99,6 +100,7 @@ class Journal:
     monetary: str = ""
     repair: dict[str, Any] | None = None
     exclusions: list[Exclusion] = field(default_factory=list)
+    definitions: dict[str, str] | None = None
 
     @property
     def is_restored(self) -> bool:
@@ -233,6 +235,7 @@ def _parse_journal(state: dict[str, Any]) -> Journal:
         monetary=str(state.get("monetary", "")),
         repair=state.get("repair"),
         exclusions=[Exclusion(name, _parse_key(key)) for name, key in state.get("exclusions", [])],
+        definitions=state.get("definitions"),
     )
 
 

@@ -20,6 +20,7 @@ from jobs.restore.tables.batches import run_together
 from jobs.restore.tables.exclusions import add_exclusions
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
+from jobs.restore.tables.later_definitions import lost_definition_risks, read_definitions
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.moved_rows import doubled_row_risks
 from jobs.restore.tables.queries import Table
@@ -167,6 +168,9 @@ class _Switch:
         if not self.restoring:
             dropped = self.old.created
             self._require_kept(queries.find_tables(self.session, dropped))
+            if self.old.definitions is not None:
+                current = read_definitions(self.session, dropped)
+                risks.add(*lost_definition_risks(self.old.definitions, current))
             self._drop(self.old.after_rows.drops)
         keys = {table.key: self._incoming_keys(self._live_table(table)) for table in self.outgoing}
         family = [table for table in affected.family if table.key not in dropped]
@@ -182,6 +186,8 @@ class _Switch:
                 self._create(self.old.after_rows)
             risks.add(*doubled_row_risks(self.session, self._with_previous_rows()))
         risks.decide()
+        if self.restoring and self.new.created:
+            self.new = replace(self.new, definitions=read_definitions(self.session, self.new.created))
         for table in self.incoming:
             self.session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*self.old.undo_table(table))))
         oid = journal.save(self.session, self.new)

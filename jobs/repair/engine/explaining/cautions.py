@@ -62,6 +62,8 @@ def plan_risks(
     yield from skipped_triggers.risks(session, tables, report, policy)
     for staged, counts in zip(tables, report.tables, strict=True):
         yield from edited_keys.risks(session, staged, counts, policy.first_xid)
+        if counts.inserted:
+            yield from remaining_inserts.risks(session, staged)
         if counts.deleted and last_copies.applies_to(staged):
             yield from last_copies.risks(session, staged, xids, policy.first_xid)
 
@@ -170,8 +172,6 @@ def _total_cautions(session: Session, tables: Sequence[Staged], report: RepairRe
 
 def _duplicate_cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
     live = staged.live
-    if counts.inserted:
-        yield from remaining_inserts.warnings(session, staged)
     if counts.inserted and not live.key and (identical := _count_identical(session, staged)):
         yield (
             f"{live.name} has no key, and already has identical rows for {identical:,} of the "

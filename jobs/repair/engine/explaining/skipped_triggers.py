@@ -1,8 +1,4 @@
-"""Find what the suspended triggers would have written, and whether the repair covers that.
-
-PostgreSQL does not record what a function writes, so this reads its source and that of the functions that it
-calls. It misses a name that is put together at run time, and functions in compiled languages.
-"""
+"""Find what the suspended triggers would have written, and whether the repair covers that."""
 
 from __future__ import annotations
 
@@ -16,9 +12,8 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import ROOT
 from jobs.repair.engine.tables.column_names import name_argument
-from jobs.restore.tables import queries
 from jobs.restore.tables.batches import fetch_each
-from jobs.restore.tables.queries import Table
+from jobs.restore.tables.trigger_writes import NAME, SOURCES, clean_source, unquoted, written_tables
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -27,12 +22,6 @@ from pgbr.util.text import format_names
 # ruff: noqa: S608  the queries are built from constants
 
 ON_INSERT, ON_DELETE, ON_UPDATE = 4, 8, 16  # in pg_trigger.tgtype
-SOURCE = "COALESCE(pg_get_function_sqlbody({0}.oid), {0}.prosrc)"
-SOURCES = f"""(WITH RECURSIVE called (oid) AS (
-        SELECT tgfoid UNION SELECT p.oid FROM called JOIN pg_proc f USING (oid) JOIN pg_proc p
-        ON p.oid >= 16384 AND p.provolatile = 'v'
-        AND strpos(lower({SOURCE.format("f")}), lower(p.proname) || '(') > 0)
-    SELECT string_agg({SOURCE.format("f")}, E'\\n;') FROM called JOIN pg_proc f USING (oid))"""
 # Unlike pg_trigger, pg_depend keeps its xmin when a repair suspends the trigger.
 TRIGGERS = f"""
 SELECT {name_bytes("tgname")}, tgtype, {name_bytes(SOURCES)}, tgargs,
@@ -42,20 +31,6 @@ SELECT {name_bytes("tgname")}, tgtype, {name_bytes(SOURCES)}, tgargs,
 FROM pg_trigger t WHERE {ROOT.format("tgrelid")} = %s::oid AND tgparentid = 0 AND NOT tgisinternal
 AND tgenabled IN ('O', 'A') AND tgname <> 'repack_trigger'
 """
-# The application's search_path is unknown, so a name without a schema is looked for beside the table first.
-WRITTEN_TABLES = f"""
-SELECT DISTINCT ON (schema, name) {ROOT.format("c.oid")}::bigint
-FROM unnest(%s::text[], %s::text[]) AS written (schema, name)
-JOIN pg_class c ON relname = name AND relkind IN ('r', 'p') AND relpersistence <> 't'
-JOIN pg_namespace n ON n.oid = relnamespace AND schema IN ('', nspname)
-ORDER BY schema, name, nspname <> %s, nspname <> 'public'
-"""
-NAME = r'(?:"[^"]+"|[\w$]+)'
-COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
-WRITE = re.compile(
-    rf"\b(?:(?:INSERT|MERGE)\s+INTO|UPDATE|DELETE\s+FROM)\s+(?:ONLY\s+)?(?:({NAME})\.)?({NAME})",
-    re.IGNORECASE,
-)
 ASSIGNMENT = re.compile(
     rf"(?:;|\b(?:BEGIN|THEN|ELSE|LOOP))\s*NEW\.({NAME})\s*:?=|\bINTO\s+NEW\.({NAME})", re.IGNORECASE
 )
@@ -97,7 +72,7 @@ def risks(
     found = fetch_each(session, TRIGGERS, [[policy.first_xid, oid] for oid in by_oid])
     for staged, counts, rows in zip(tables, report.tables, found, strict=True):
         for name, events, source, arguments, columns, is_new in rows:
-            source = COMMENT.sub(" ", decode_name(source))
+            source = clean_source(source)
             trigger = _Trigger(
                 decode_name(name), events, source, decode_name(arguments).split("\0"), columns, is_new
             )
@@ -105,7 +80,7 @@ def risks(
                 continue
             is_included = policy.includes_trigger_writes and not is_new
             missed = []
-            for table in _written_tables(session, staged, trigger):
+            for table in written_tables(session, trigger.source, staged.live.table.schema):
                 is_at_stake = not is_included or qualified_name(table.key) in report.left_out
                 if is_at_stake and not _covers(by_oid.get(table.oid), trigger, policy):
                     missed.append(table)
@@ -126,16 +101,6 @@ def _risk(staged: Staged, trigger: _Trigger, names: list[str], remedy: str) -> F
     return FoundRisk("skipped-triggers", message, names, remedy=remedy)
 
 
-def _written_tables(session: Session, staged: Staged, trigger: _Trigger) -> list[Table]:
-    written = WRITE.findall(trigger.source)
-    if not written:
-        return []
-    schemas = [_unquoted(schema) for schema, _ in written]
-    names = [_unquoted(name) for _, name in written]
-    rows = session.execute(WRITTEN_TABLES, [schemas, names, staged.live.table.schema])
-    return queries.tables_by_oid(session, [oid for (oid,) in rows])
-
-
 def _covers(written: Staged | None, trigger: _Trigger, policy: Policy) -> bool:
     """Return whether the repair takes back a table's changes. Missing rows alone do not correct a total."""
     if written is None:
@@ -147,8 +112,8 @@ def _covers(written: Staged | None, trigger: _Trigger, policy: Policy) -> bool:
 
 def _stale_columns(staged: Staged, trigger: _Trigger) -> list[str]:
     """Return the columns that the trigger derives from updated ones, unless the repair restores them."""
-    derived = {_unquoted(first or second) for first, second in ASSIGNMENT.findall(trigger.source)}
-    words = {*map(_unquoted, re.findall(NAME, trigger.source)), *trigger.arguments}
+    derived = {unquoted(first or second) for first, second in ASSIGNMENT.findall(trigger.source)}
+    words = {*map(unquoted, re.findall(NAME, trigger.source)), *trigger.arguments}
     if trigger.source.startswith("tsvector_update_trigger"):
         derived.add(trigger.arguments[0])
     if words.isdisjoint(set(staged.changed) - derived):
@@ -156,7 +121,3 @@ def _stale_columns(staged: Staged, trigger: _Trigger) -> list[str]:
     restored = staged.changed if staged.is_cut else staged.names
     stale = [name for name in sorted(derived) if name not in restored and not bookkeeping_of(name)]
     return [f"{staged.live.name}.{name}" for name in stale]
-
-
-def _unquoted(name: str) -> str:
-    return name[1:-1] if name.startswith('"') else name.lower()

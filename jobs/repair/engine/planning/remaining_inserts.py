@@ -12,6 +12,7 @@ from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
 from jobs.repair.engine.staging.staged import Loader, Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.catalog import as_text, column_list, key_without_partitioning
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 
@@ -52,8 +53,8 @@ def find_similar(session: Session, staged: Staged) -> None:
     staged.has_similar = bool(found.rowcount)
 
 
-def warnings(session: Session, staged: Staged) -> Iterator[str]:
-    """Mark the rows that resemble one that the finished plan inserts, and yield a warning about them."""
+def risks(session: Session, staged: Staged) -> Iterator[FoundRisk]:
+    """Mark the rows that resemble one that the finished plan inserts, and yield a risk for them."""
     if not staged.has_similar:
         return
     returning = f"SELECT pgbr_n FROM {staged.planned('insert')} p"
@@ -63,11 +64,11 @@ def warnings(session: Session, staged: Staged) -> Iterator[str]:
             SELECT unnest(remaining) FROM {staged.similar}
             WHERE ctid IN (SELECT place FROM members WHERE pgbr_n IN ({returning})))""").rowcount
     if similar:
-        yield (
+        message = (
             f"Likely duplicates in {staged.live.name}: the rows that come back resemble "
-            f"{pluralize(similar, 'inserted row')} that the repair leaves in place. If those replaced them, "
-            "leave the deleted rows out with `--where`, or revert the inserts too."
+            f"{pluralize(similar, 'inserted row')} that the repair leaves in place."
         )
+        yield FoundRisk("likely-duplicates", message, [staged.live.name], similar)
 
 
 def samples(session: Session, staged: Staged) -> Iterator[Sample]:

@@ -1,0 +1,54 @@
+"""A table restore and its Undo stop before they leave a total wrong, or lose later rules."""
+
+import pytest
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+TOTALS = """
+CREATE TABLE customers (id int PRIMARY KEY, balance int); CREATE TABLE orders (id int PRIMARY KEY, total int);
+CREATE TABLE log (action text);
+CREATE FUNCTION book() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    INSERT INTO public.log VALUES (TG_OP);
+    UPDATE public.customers SET balance = balance + COALESCE(NEW.total, 0) - COALESCE(OLD.total, 0);
+    RETURN NULL; END $$;
+CREATE TRIGGER book AFTER INSERT OR DELETE ON orders FOR EACH ROW EXECUTE FUNCTION book();
+INSERT INTO customers VALUES (1, 0); INSERT INTO orders VALUES (1, 10), (2, 20);
+"""
+SUMS = "SELECT balance FROM customers UNION ALL SELECT sum(total) FROM orders"
+NOTES = "CREATE TABLE notes (id int PRIMARY KEY); GRANT SELECT, DELETE ON notes TO PUBLIC"
+
+
+def test_restore_stops_if_a_trigger_keeps_a_total_in_another_table(make_live):
+    live = make_live(TOTALS)
+    live.run("DELETE FROM orders WHERE id = 1")
+
+    said = live.enqueue("--table=orders", "--yes")
+    assert (said.code, "public.customers" in said.err, "public.log" in said.err) == (2, True, False)
+
+    live.restore("--table=orders", "--accept=skipped-triggers")
+    assert live.ask(SUMS) == [20, 30]
+    assert live.restore("--table=orders", "--table=customers").found_risks == []
+    assert live.ask(SUMS) == [30, 30]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "REVOKE DELETE ON notes FROM PUBLIC",
+        "ALTER TABLE notes ENABLE ROW LEVEL SECURITY",
+        "ALTER TABLE notes ADD CHECK (id > 0)",
+    ],
+)
+def test_undo_stops_before_it_loses_a_later_rule_of_a_recreated_table(make_live, change):
+    live = make_live(NOTES)
+    live.run("DROP TABLE notes")
+    row = live.restore("--table=notes")
+    live.undo(row)
+    live.undo(row, "--redo")
+    live.run(f"INSERT INTO notes VALUES (1); {change}")
+
+    assert "--accept definitions-lost" in live.command("undo_restore", str(row.id), "--yes").err
+    assert live.ask("SELECT id FROM notes") == [1]
+
+    live.undo(row, "--accept=definitions-lost")
+    assert live.ask("SELECT to_regclass('notes')") == [None]
