@@ -11,8 +11,8 @@ from jobs.errors import UNENCRYPTED, InvalidValue
 
 ACCEPT_HELP = "Go ahead although the job has this risk. A job that stops names its risks."
 KEEP_ACCESS = (
-    "A repair, or a restore of single tables, keeps the current privileges and policies. If you accept "
-    "the risk, the job lists the statements that bring them back."
+    "A repair keeps the current privileges and policies, and so does a table restore without `--clean`. If "
+    "you accept the risk, the job lists the statements that bring them back."
 )
 
 

@@ -34,7 +34,7 @@ class RiskLog:
     def decide(self) -> None:
         """Raise `RiskStop` if a recorded risk stops the job. Call this before a swap or a commit."""
         if stopping := [risk.text for risk in self.found.values() if risk.stops]:
-            raise RiskStop(" ".join(stopping))
+            raise RiskStop("\n".join(stopping))
 
     def columns(self) -> dict[str, Any]:
         """Return the history row's column. If nothing was found, an earlier attempt's value stays."""

@@ -377,7 +377,7 @@ def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     return Confirmation(
         title=f"Re-run the {_describe_job(row)}",
         word=row.target_name,
-        steps=[f"The job writes to {target} again ({how}). {kept}".strip()],
+        steps=[f"The job writes to {target} ({how}). {kept}".strip()],
         risks=row.found_risks,
         verb="Re-run",
         purpose="re-run the job",
