@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any
 
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding, Forecast
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
 from jobs.restore.role_sources import SourceRoles
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.errors import InvalidFlags
@@ -329,6 +329,13 @@ def _describe_plan(plan: RolePlan, facts: TargetFacts, *, is_source: bool) -> It
     elif rights:
         title = "The restore grants rights that apply to the whole server, as in the source"
         yield Finding("warn", title, f"These are: {', '.join(rights)}.")
+    if plan.left_alone and not is_source:
+        yield Shortfall(
+            "warn",
+            f"Existing roles lack the source's memberships: {_list_memberships(plan.left_alone)}",
+            "pgbr gives existing roles neither memberships nor settings.",
+            "Unless you have revoked them on purpose, grant them yourself.",
+        )
     yield from _describe_omissions(plan, facts)
 
 

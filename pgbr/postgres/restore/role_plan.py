@@ -34,6 +34,7 @@ class RolePlan:
     - `forbidden`: statements that pgbr never runs, because they can lead to a superuser's rights.
     - `refused`: statements that the connected role may not run.
     - `unsupported`: memberships that this server cannot have as they were.
+    - `left_alone`: the missing memberships between existing roles, which may have been revoked on purpose.
     - `passwordless`: the logins whose passwords were not saved, unless the target is known to have them.
     - `doubtful_settings`: (role, setting) for the settings that the connected role probably may not apply.
     """
@@ -46,6 +47,7 @@ class RolePlan:
     forbidden: list[str] = field(default_factory=list)
     refused: list[str] = field(default_factory=list)
     unsupported: list[Membership] = field(default_factory=list)
+    left_alone: list[Membership] = field(default_factory=list)
     passwordless: list[str] = field(default_factory=list)
     doubtful_settings: list[tuple[str, str]] = field(default_factory=list)
 
@@ -87,7 +89,8 @@ def plan_roles(
             continue
         if one.member not in members or one.group not in relevant:
             continue
-        if one.member in facts.roles and one.group in facts.roles:  # It may have been revoked on purpose.
+        if one.member in facts.roles and one.group in facts.roles:
+            plan.left_alone.append(one)
             continue
         statement = one.statement(with_options=facts.major >= MEMBERSHIP_OPTIONS_SINCE)
         if one.group in dangerous:

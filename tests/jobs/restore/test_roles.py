@@ -13,7 +13,7 @@ import pytest
 from django.test import Client
 from psycopg import sql
 
-from jobs.models import BackupJob
+from jobs.models import BackupJob, RestoreJob
 from jobs.restore import role_sources
 from jobs.restore.target_server import role_creation
 from tests import servers
@@ -201,6 +201,8 @@ def test_missing_logins_are_named_and_existing_roles_are_not_altered(
     run(empty, QUERIES["web"], target.name, "web")
     assert run(empty, "SELECT pg_has_role('migrator', 'shop_owner', 'MEMBER')") == [False]
     assert 'GRANT "shop_owner" TO "migrator";' in warnings
+    (left,) = RestoreJob.objects.latest("created_at").found_risks
+    assert (left.name, "migrator in shop_owner" in left.message) == ("steps-left", True)
     run(empty, "GRANT shop_owner TO migrator")
     run(empty, f"SET ROLE migrator; {QUERIES['migrator']}", target.name)
     assert run(empty, state) == before
