@@ -87,6 +87,13 @@ _ROWS = (
         "Restore the whole partitioned table, or bring back only the missing rows with a repair.",
     ),
     Risk(
+        "reused-keys",
+        Effect.STOPS,
+        "Rows of a table that is not restored would belong to other parents, because keys were issued again, "
+        "as after `TRUNCATE ... RESTART IDENTITY`.",
+        "Select the referring tables too, or restore the table under another name (`--as-table`).",
+    ),
+    Risk(
         "definitions-lost",
         Effect.STOPS,
         "An Undo would drop a recreated table whose privileges, policies, constraints or triggers have "

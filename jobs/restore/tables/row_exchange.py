@@ -24,6 +24,7 @@ from jobs.restore.tables.later_definitions import lost_definition_risks, read_de
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.moved_rows import doubled_row_risks
 from jobs.restore.tables.queries import Table
+from jobs.restore.tables.reused_keys import reused_key_risks
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.runtime.interface import JobFailed
@@ -184,7 +185,9 @@ class _Switch:
                 emptied = self._exchange_rows(keys, family)
             if self.restoring and self.old.after_rows.script:
                 self._create(self.old.after_rows)
-            risks.add(*doubled_row_risks(self.session, self._with_previous_rows()))
+            exchanged = self._with_previous_rows()
+            risks.add(*doubled_row_risks(self.session, exchanged))
+            risks.add(*reused_key_risks(self.session, exchanged, self.old.sequences))
         risks.decide()
         if self.restoring and self.new.created:
             self.new = replace(self.new, definitions=read_definitions(self.session, self.new.created))

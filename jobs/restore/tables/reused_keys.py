@@ -1,0 +1,79 @@
+"""Find the rows that a table restore would hand to another parent, because its key was issued again.
+
+The evidence is a sequence that was set back below the source's keys, as by TRUNCATE ... RESTART IDENTITY.
+Other values under the same key are no evidence, because any UPDATE leaves those.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from psycopg import sql
+
+from jobs.restore.tables import foreign_keys, queries, sequences
+from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.tables.move_rows import LiveTable
+from jobs.risks.found import FoundRisk
+from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.util.text import format_names, pluralize
+
+NUMBERED_COLUMNS = """
+SELECT attname::text, nspname::text, relname::text FROM pg_attribute
+JOIN pg_class s ON s.oid = pg_get_serial_sequence(attrelid::regclass::text, attname)::regclass
+JOIN pg_namespace n ON n.oid = relnamespace
+WHERE attrelid = COALESCE(pg_partition_root(%(oid)s::oid), %(oid)s::oid) AND NOT attisdropped
+AND atttypid = ANY ('{int2,int4,int8}'::regtype[])
+"""
+# Recovery leaves a sequence ahead of the live one, so only a key of the source shows that it was set back.
+REUSED = """
+SELECT count(*) FROM {table} AS old JOIN {previous} AS new ON {same_key}
+WHERE new.{column} <= {issued} AND {issued} < (SELECT max({column}) FROM {table})
+AND ROW(old.*)::text <> ROW(new.*)::text AND {is_referred_to}
+"""
+REFERRED_TO = "EXISTS (SELECT FROM {} AS child WHERE {} AND child.tableoid <> ALL ({}::oid[]))"
+
+
+def reused_key_risks(
+    session: Session,
+    tables: Sequence[tuple[LiveTable, sql.Composed | None]],
+    positions: Sequence[SequencePosition],
+) -> Iterator[FoundRisk]:
+    """Yield a risk if rows outside the `tables` refer to a new row that an old one has replaced.
+
+    Each table comes with a subquery for its previous rows, or None if it was created. `positions` are those
+    of the source's sequences.
+    """
+    replaced = [leaf.oid for live, _ in tables for leaf in live.leaves]
+    behind = sequences.current_positions(session, sequences.behind(session, positions))
+    issued = {position.key: position.last_issued for position in behind}
+    parents: Counter[str] = Counter()
+    for live, previous in tables:
+        if previous is None or not issued:
+            continue
+        keys = foreign_keys.incoming_keys(session, queries.with_ancestors(session, [live.table]))
+        for column, schema, sequence in session.execute(NUMBERED_COLUMNS, {"oid": live.table.oid}).fetchall():
+            for key in keys:
+                if column not in key.referenced_columns or (schema, sequence) not in issued:
+                    continue
+                referred = sql.SQL(REFERRED_TO).format(
+                    sql.SQL(key.source), key.references("new", "child"), replaced
+                )
+                query = sql.SQL(REUSED).format(
+                    table=live.source,
+                    previous=previous,
+                    same_key=key.same_key("old", "new"),
+                    column=sql.Identifier(column),
+                    issued=issued[schema, sequence],
+                    is_referred_to=referred if key.owned else True,  # Another role's rows may be hidden.
+                )
+                ((rows,),) = session.execute(query)
+                if rows:
+                    parents[qualified_name((key.schema, key.table))] += rows
+    if parents:
+        message = (
+            f"Rows of {format_names(parents)} would belong to other parents. A sequence was set back, so the "
+            f"restore replaces {pluralize(parents.total(), 'new row')} with old ones that had the same keys."
+        )
+        yield FoundRisk("reused-keys", message, sorted(parents), parents.total())
