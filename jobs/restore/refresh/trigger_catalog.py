@@ -18,15 +18,16 @@ WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' AND pg_ha
 GROUP BY 1
 """
 # Each partition has a copy of its parent's trigger, with a separate state. The bits 8 and 16 of tgtype stand
-# for DELETE and UPDATE, as do the rules' types 4 and 2.
+# for DELETE and UPDATE, as do the rules' types 4 and 2. The bits 1 and 2 stand for ROW and BEFORE.
 TRIGGERS = """
 SELECT 'trigger', t.oid, tgname::text, tgrelid::regclass::text, tgenabled::text,
     tgtype & 24 <> 0, COALESCE(tgoldtable, tgnewtable) IS NOT NULL,
-    lanname::text, prosrc, encode(tgargs, 'escape')
+    lanname::text, prosrc, encode(tgargs, 'escape'),
+    ARRAY(SELECT event FROM (VALUES ('delete', 11), ('update', 19)) e (event, b) WHERE tgtype & b = b)
 FROM pg_trigger t JOIN pg_proc p ON p.oid = tgfoid JOIN pg_language l ON l.oid = prolang
 WHERE NOT tgisinternal OR tgparentid <> 0 AND tgfoid >= 16384
 UNION ALL SELECT 'rule', oid, rulename::text, ev_class::regclass::text, ev_enabled::text,
-    ev_type IN ('2', '4'), false, 'sql', substring(pg_get_ruledef(oid) FROM ' DO .*'), ''
+    ev_type IN ('2', '4'), false, 'sql', substring(pg_get_ruledef(oid) FROM ' DO .*'), '', '{}'
 FROM pg_rewrite WHERE rulename <> '_RETURN' AND oid >= 16384
 """
 FUNCTIONS = """
@@ -40,8 +41,9 @@ WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal') AND prorettype <> 'tri
 class Trigger:
     """A trigger or a rule. `state` is its `tgenabled`, and `code` includes the functions that it calls.
 
-    If it `inserts` rows, `logs` are the tables that get them, as far as they are known. It `is_audit` if it
-    adds rows for updates or deletes, and replaces none.
+    If it `inserts` rows, `logs` are the tables that get them, as far as they are known. It is an audit if it
+    adds rows for updates or deletes, and replaces none. One that `may_cancel` an update or a delete
+    `is_paused` like an audit, unless the SQL may rely on what else it does.
     """
 
     kind: str
@@ -53,7 +55,8 @@ class Trigger:
     inserts: bool
     logs: list[str]
     copies: list[Copy]
-    is_audit: bool
+    may_cancel: bool
+    is_paused: bool
 
 
 def read_tables(session: Session) -> Tables:
@@ -65,16 +68,19 @@ def tables_named(code: str, tables: Tables) -> list[str]:
 
 
 def read_triggers(session: Session, tables: Tables) -> list[Trigger]:
-    """Return the triggers and rules on `tables` that may store values of rows."""
+    """Return the triggers and rules on `tables` that may store values of rows, or keep them."""
     functions = session.execute(FUNCTIONS).fetchall()
     owned = set(chain.from_iterable(tables.values()))
     found = []
-    for row in session.execute(TRIGGERS).fetchall():
+    for *row, events in session.execute(TRIGGERS).fetchall():
         kind, oid, name, table, state, on_change, has_transition_table, language, source, arguments = row
         if table not in owned:
             continue
         arguments = normalize(arguments).split("\\000")[:-1]
-        code, indirect = _with_called_functions(_own_code(language, source, arguments, tables), functions)
+        code = _own_code(language, source, arguments, tables)
+        is_instead = kind == "rule" and code.startswith(" do instead")
+        cancels = on_change and (is_instead or trigger_code.may_cancel(code, events))
+        code, indirect = _with_called_functions(code, functions)
         if has_transition_table:  # It holds whole rows.
             code += "; new"
         copies = trigger_code.find_copies(code, indirect)
@@ -82,9 +88,11 @@ def read_triggers(session: Session, tables: Tables) -> list[Trigger]:
         inserts = trigger_code.INSERTS.search(stored) is not None
         targets = " ".join([*trigger_code.INSERTED_TABLE.findall(stored), *arguments])
         logs = tables_named(targets, tables) if inserts else []
-        is_audit = inserts and on_change and not trigger_code.REPLACES_ROWS.search(stored)
-        if inserts or any(_reads_rows(copy, tables) for copy in copies):
-            found.append(Trigger(kind, oid, name, table, state, code, inserts, logs, copies, is_audit))
+        replaces = trigger_code.REPLACES_ROWS.search(stored) is not None
+        derives = any(_reads_rows(copy, tables) for copy in copies)
+        paused = on_change and not replaces and (inserts or (cancels and not derives))
+        if inserts or derives or cancels:
+            found.append(Trigger(kind, oid, name, table, state, code, inserts, logs, copies, cancels, paused))
     return found
 
 

@@ -27,6 +27,8 @@ DECLARATIONS = re.compile(r"\bdeclare\b(.*?)\bbegin\b", re.DOTALL)
 WHOLE_ROW = re.compile(r"\b(?:new|old)\b(?!\.\w)")
 # A total that subtracts an old value does not keep it.
 OLD_VALUE = re.compile(r"(?<!-)(?<!- )\bold\b(?:\.(\w+))?")
+RETURNED = re.compile(r"\breturn\s+(?!coalesce\(new, ?old\))(\w+)")
+DELETE_BRANCH = re.compile(r"\btg_op\s*=\s*'delete'(?:(?!\breturn\b).)*\breturn\s+old\b", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,11 @@ class Copy:
     @property
     def is_running_total(self) -> bool:
         return re.search(rf"\b{self.column}\s*[-+](?!>)", self.expression) is not None
+
+    def overrides(self, script: str) -> bool:
+        """Return whether the column keeps its old value although the script sets it."""
+        is_kept = self.expression.strip() == f"old.{self.column}"
+        return is_kept and re.search(rf'(?:\bset|,)\s*"?{self.column}"?\s*=', script) is not None
 
 
 def normalize(code: str) -> str:
@@ -57,6 +64,13 @@ def mentions(code: str, name: str) -> bool:
 
 def stored_part(code: str) -> str:
     return NOT_STORED.sub(" ", code)
+
+
+def may_cancel(code: str, events: list[str]) -> bool:
+    """Return whether a BEFORE trigger's function may return another row than these events need."""
+    code, has_delete_branch = DELETE_BRANCH.subn("", code)
+    needed = {"update": "new", "delete": "new" if has_delete_branch else "old"}
+    return any(row != needed[event] for row in RETURNED.findall(code) for event in events)
 
 
 def columns_read(code: str, columns: set[str]) -> set[str]:

@@ -1,6 +1,6 @@
 """Keep real values out of the tables and columns that triggers and rules fill.
 
-A trigger that logs updates and deletes, as an audit trigger does, is paused while the refresh SQL runs.
+A trigger that logs updates and deletes, or that only cancels them, is paused while the refresh SQL runs.
 Foreign keys and the other triggers act, so that derived columns follow the scrubbed values. Checksums from
 before and after the SQL then show which columns it changed. The refresh fails if a trigger has made a copy of
 such a column that may not have followed it. All sessions must have an empty search_path.
@@ -39,6 +39,7 @@ HAS_STALE_PAIR = (
     "SELECT FROM ({pairs}) AS p JOIN {saved} AS s USING (copy) WHERE p.source <> s.source LIMIT 1"
 )
 REVIEWED = "-- reviewed:"
+CANCELLED = "may have cancelled changes of the refresh SQL. Disable it at the start of that SQL."
 ADVICE = (
     "At the end of the refresh SQL, empty each such table, or set each such column to NULL. If a trigger or "
     f'rule leaves no real values, add the line "{REVIEWED} NAME" with its name.'
@@ -82,7 +83,7 @@ class TriggerGuard:
 
     def pause(self) -> None:
         for trigger in self._triggers:
-            if trigger.is_audit and trigger.state != "D":
+            if trigger.is_paused and trigger.state != "D":
                 self._set_state(trigger, self._paused_state)
 
     def resume_and_check(self) -> None:
@@ -91,7 +92,8 @@ class TriggerGuard:
         states = {(kind, oid): state for kind, oid, state in self._session.execute(STATES)}
         problems: dict[tuple[str, str], str] = {}
         for trigger in self._triggers:
-            if trigger.is_audit and states.get((trigger.kind, trigger.oid)) == self._paused_state:
+            state = states.get((trigger.kind, trigger.oid), "D")
+            if trigger.is_paused and state == self._paused_state:
                 self._set_state(trigger, trigger.state)
             if mentions(self._script, f"{REVIEWED} {trigger.name.lower()}"):
                 continue
@@ -99,8 +101,10 @@ class TriggerGuard:
             for table, copy in self._copies(trigger):
                 if self._is_stale(trigger, table, copy):
                     places.append(f"{table}.{copy.column}")
-            if places:
-                title = f'The {trigger.kind} "{trigger.name}" on {trigger.table}'
+            title = f'The {trigger.kind} "{trigger.name}" on {trigger.table}'
+            if state not in ("D", self._paused_state) and self._may_have_cancelled(trigger):
+                problems.setdefault((trigger.name, trigger.code), f"{title} {CANCELLED}")
+            elif places:
                 problem = f"{title} may have left real values in {format_names(places)}."
                 problems.setdefault((trigger.name, trigger.code), problem)  # Partitions repeat a trigger.
         for saved in self._saved_pairs.values():
@@ -116,6 +120,14 @@ class TriggerGuard:
                 if copy.column in self._before[table].texts:
                     found.append((table, copy))
         return found
+
+    def _may_have_cancelled(self, trigger: Trigger) -> bool:
+        """Return whether an active trigger may have kept rows or values that the SQL was to remove."""
+        before, after = self._before[trigger.table], self._after[trigger.table]
+        is_named = trigger.table in tables_named(self._script, self._tables)
+        if not after.rows or not (is_named or after.original_rows < before.rows):
+            return False
+        return trigger.may_cancel or any(copy.overrides(self._script) for copy in trigger.copies)
 
     def _stale_logs(self, trigger: Trigger) -> list[str]:
         """Return the tables that have rows which the trigger may have made from values that are now gone."""

@@ -292,3 +292,58 @@ def test_an_audit_of_a_table_that_is_not_scrubbed_keeps_its_rows(site: Site) -> 
     completed(site.refresh())
 
     assert site.sql("SELECT count(*) FROM app.log") == [(2,)]
+
+
+LOCKED = "IF OLD.id = 2 THEN RETURN {}; END IF;"
+CANCELLING = {
+    "null": (trigger("BEFORE UPDATE", LOCKED.format("NULL") + "RETURN NEW;"), UPDATE),
+    "old row": (trigger("BEFORE UPDATE OR DELETE", LOCKED.format("OLD") + "RETURN NEW;"), UPDATE),
+    "soft delete": (
+        trigger("BEFORE DELETE", "UPDATE app.users SET edits = -1 WHERE id = OLD.id; RETURN NULL;"),
+        f"{DELETE} UPDATE app.users SET email = 'user1' WHERE id = 1",
+    ),
+    "rule": ("CREATE RULE copier AS ON UPDATE TO users DO INSTEAD NOTHING;", UPDATE),
+}
+
+
+@pytest.mark.parametrize("kind", CANCELLING)
+def test_a_trigger_or_rule_cannot_cancel_the_sql(site: Site, tmp_path, kind) -> None:
+    definition, script = CANCELLING[kind]
+    create(site, definition)
+    site.edit(refresh_sql=script)
+
+    completed(site.refresh())
+
+    assert_scrubbed(site, tmp_path)
+    assert states(site, "staging") == states(site, "shop")
+
+
+@pytest.mark.parametrize(
+    ("definition", "start"),
+    [
+        (trigger("BEFORE UPDATE", LOCKED.format("NULL") + DERIVE), ""),
+        (trigger("BEFORE UPDATE", "NEW.email := OLD.email; RETURN NEW;"), ""),
+        (CANCELLING["null"][0], "ALTER TABLE app.users ENABLE TRIGGER USER;"),
+    ],
+    ids=["also derives", "keeps a column", "enabled by the SQL"],
+)
+def test_a_cancelling_trigger_that_is_not_paused_fails_the_refresh(site: Site, tmp_path, definition, start):
+    create(site, definition)
+    site.edit(refresh_sql=start + UPDATE)
+
+    assert 'The trigger "copier" on app.users may have cancelled' in str(site.refresh().error)
+
+    assert site.sql("SELECT email FROM people") == [("tester",)]
+    site.edit(refresh_sql=f"ALTER TABLE app.users DISABLE TRIGGER copier; {UPDATE}")
+    completed(site.refresh())
+    assert_scrubbed(site, tmp_path)
+
+
+def test_a_trigger_that_returns_each_row_cancels_nothing(site: Site) -> None:
+    body = f"IF TG_OP = 'DELETE' THEN RETURN OLD; END IF; NEW.id := OLD.id; {DERIVE}"
+    create(site, trigger("BEFORE UPDATE OR DELETE", body))
+    site.edit(refresh_sql=UPDATE + DELETE)
+
+    completed(site.refresh())
+
+    assert site.sql("SELECT derived FROM app.users") == [("USER1",)]
