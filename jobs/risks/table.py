@@ -61,8 +61,8 @@ _ROWS = (
     Risk(
         "rows-missing",
         Effect.STOPS,
-        "The target has rows that the source could not save, such as those of an unlogged table in a "
-        "recovery or in a standby's dump.",
+        "The target has rows that the source has not saved: those of an unlogged table in a recovery or in "
+        "a standby's dump, or those that a backup left out with `--exclude-table-data`.",
         "Restore only the other tables (`--table`), or copy these rows elsewhere first.",
         stops_refreshes=True,
     ),

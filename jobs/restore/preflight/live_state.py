@@ -6,12 +6,26 @@ from collections.abc import Collection, Iterator
 
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.dump.older_backups import matches_any
+from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.inventory import archive_inventory, qualified_name
 from pgbr.postgres.introspect.live_tables import has_rows, list_tables
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.util.text import format_names
 
 ROWS_MISSING, REPLICATION_STOPS = "rows-missing", "replication-stops"
+
+
+def excluded_tables(inside: Session, toc: Toc | None, patterns: list[str]) -> Iterator[str]:
+    """Yield the target's tables whose rows a backup lacks, if it had --exclude-table-data `patterns`."""
+    dumped = archive_inventory(toc) if toc else None
+    for key, table in list_tables(inside).items():
+        if dumped:
+            is_excluded = key in dumped.tables and key not in dumped.rows
+        else:  # A script has no table of contents.
+            is_excluded = any(matches_any(patterns, qualified_name(one)) for one in (key, *table.ancestors))
+        if is_excluded and not table.partitioned:
+            yield qualified_name(key)
 
 
 def missing_rows_risks(inside: Session, database: str, incomplete: Collection[str]) -> Iterator[FoundRisk]:
@@ -25,8 +39,9 @@ def missing_rows_risks(inside: Session, database: str, incomplete: Collection[st
     found = has_rows(inside, tables)
     if names := sorted(qualified_name(table.key) for table in tables if found.get(table.key) is not False):
         message = (
-            f'These tables of "{database}" lose rows that the source could not save: {format_names(names)}. '
-            "The WAL and a standby have no rows of unlogged tables, and row security hides rows from a dump."
+            f'These tables of "{database}" lose rows that the source has not saved: {format_names(names)}. '
+            "The WAL and a standby have no rows of unlogged tables, row security hides rows from a dump, "
+            "and `--exclude-table-data` leaves them out."
         )
         yield FoundRisk(ROWS_MISSING, message, names)
 

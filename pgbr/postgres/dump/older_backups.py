@@ -37,7 +37,7 @@ def possibly_empty_parents(manifest: Mapping[str, Any]) -> list[str]:
     counts = {name: str(value).partition(" ")[0] for name, value in _section(kinds, "rows", "named").items()}
     tables = _section(kinds, "table", "named")
     suspects = _suspect_tables(tables, counts, sizes, flags)
-    return [name for name in suspects if not _matches([*flags.exclude_table_data], name)]
+    return [name for name in suspects if not matches_any([*flags.exclude_table_data], name)]
 
 
 def _suspect_tables(
@@ -52,14 +52,14 @@ def _suspect_tables(
     for name in tables:
         if name in counts:
             is_empty = name in sizes and counts[name] == "0"
-            if is_empty and (not has_rows or _matches(by_name, name)):
+            if is_empty and (not has_rows or matches_any(by_name, name)):
                 suspects.append(name)
         elif name not in sizes and not name.partition(".")[2].startswith(roots):
             suspects.append(name)
     return suspects
 
 
-def _matches(patterns: list[str], table: str) -> bool:
+def matches_any(patterns: list[str], table: str) -> bool:
     schema, _, name = table.partition(".")
     try:
         return any(NamePattern(pattern, 1).matches(schema, name) for pattern in patterns)

@@ -1,4 +1,4 @@
-"""A job stops before a standby's dump empties the target's unlogged tables."""
+"""A job stops before it empties a table whose rows the source lacks."""
 
 import pytest
 
@@ -42,3 +42,18 @@ def test_table_restore_keeps_the_rows_and_needs_no_acceptance(cli, standby):
     target = cli.target(f"{SHOP}; DELETE FROM orders")
     assert cli.run(cli.backup(standby), target, "--mode=existing", "--table=*").risks is None
     assert target.rows() == {"public.orders": ["(1)"], "public.carts": ["(2)"]}
+
+
+@pytest.mark.parametrize("format", ["custom", "plain"])
+def test_replace_stops_before_it_empties_a_table_whose_rows_the_backup_excludes(cli, format):
+    target = cli.target("""CREATE TABLE orders AS SELECT 1 AS id;
+        CREATE TABLE events (id int) PARTITION BY LIST (id); CREATE TABLE early PARTITION OF events DEFAULT;
+        INSERT INTO events VALUES (2)""")
+    backup, rows = cli.backup(target, format=format, exclude_table_data=["events"]), target.rows()
+
+    assert "--accept rows-missing" in cli.refused(backup, target, "--mode=replace")
+    assert target.rows() == rows
+
+    cli.succeeds(backup, target, "--mode=replace", "--accept=rows-missing")
+    assert target.rows()["public.early"] == []
+    cli.succeeds(backup, target, "--mode=replace")

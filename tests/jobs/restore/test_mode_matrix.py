@@ -108,12 +108,13 @@ def test_no_restore_mode_loses_a_table_that_the_preflight_check_did_not_list(
 ) -> None:
     backup = cli.backup(cli.target(schema(TABLES[:3], 1)), **SCOPES[scope])
     partial = scope not in ("full", "omits") or selection != "all"
+    options = SELECTIONS[selection] + (["--accept=rows-missing"] if scope == "omits" else [])
     found = []
     for statements in (None, "", schema(TABLES, 2)):
         cells: list[str] = []
         for mode in MODES.values():
             if not cells or cells[-1] not in ("stop", "fail"):  # otherwise the last target is unchanged
                 target = cli.target(statements)
-            cells.append(outcome(cli, backup, target, [*SELECTIONS[selection], *mode], partial=partial))
+            cells.append(outcome(cli, backup, target, [*options, *mode], partial=partial))
         found.append(cells)
     assert found == ROWS[scope, selection]
