@@ -133,6 +133,8 @@ class AccessCheck:
         warnings = list(access_warnings(comparison, flags, lock.name, login))
         if not set(warnings).issubset(self._source.usual_warnings):
             self._record_risks(comparison, flags)
+        if self._is_refresh and any(risk.stops for risk in self._loader.control.risks.found.values()):
+            self._loader.warnings[:0] = warnings  # The advice of a stopped refresh needs their statements.
         return [*warnings, *unread]
 
     def _record_risks(self, comparison: Comparison, flags: RestoreFlags) -> None:

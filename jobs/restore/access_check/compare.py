@@ -115,6 +115,9 @@ class Comparison:
                 self._compare(names, Holders(actual, self.roles), earlier, recorded)
         if self._counterparts:
             self._compare_new_columns(self._counterparts)
+        if not self.is_refresh:
+            for name in sorted(self.after.parents.keys() - self.before.objects.keys()):
+                self._compare_new_partition(name)
 
     def misowned_definers(self) -> list[Name]:
         """Return the SECURITY DEFINER routines that run as a role which they ran as on neither side."""
@@ -131,6 +134,11 @@ class Comparison:
         """Return the target's SECURITY DEFINER routines that the job gives another owner."""
         shared = sorted(self.before.definers & self.after.definers)
         return [name for name in shared if self.after.objects[name].owner != self.before.objects[name].owner]
+
+    def lost_view_options(self) -> list[tuple[Name, str]]:
+        """Return the security options that the target's views have, and that the job takes from them."""
+        lost = self.before.view_options - self.after.view_options
+        return sorted((view, option) for view, option in lost if view in self.after.objects)
 
     def replaced_policies(self) -> list[Policy]:
         """Return the target's policies that the job has dropped, or given other conditions or roles."""
@@ -218,6 +226,20 @@ class Comparison:
                 needed = counterparts.translate(recorded._replace(grants=grants)).grants
                 expected = Holders(actual._replace(grants=actual.grants | needed), self.roles)
                 self._find_losses([name], expected, Holders(actual, self.roles), self._earlier_logins)
+
+    def _compare_new_partition(self, name: Name) -> None:
+        """Find what a partition gives to the logins that have lost access to its parent since the backup."""
+        parent = self.after.parents[name]
+        while parent not in self.before.objects and parent in self.after.parents:
+            parent = self.after.parents[parent]
+        if parent not in self.before.objects or not self.source.objects.keys() >= {name, parent}:
+            return
+        live, recorded = (Holders(side.objects[parent], self.roles) for side in (self.after, self.source))
+        deprived = set().union(*(recorded.of(right) - live.of(right) for right in recorded.roles_by_right))
+        actual = self.after.objects[name]
+        # The advice must not copy the parent's other grants to the partition.
+        shared = Holders(live.rules._replace(grants=live.rules.grants & actual.grants), self.roles)
+        self._find_gains([name], [shared, live], Holders(actual, self.roles), deprived & self._present_logins)
 
     def _concerned(self, names: list[Name], right: Right) -> list[Name]:
         """Return the objects among `names` on which a right is compared."""

@@ -75,6 +75,9 @@ def _predict(
         name = Name(entry.schema, entry.name)
         if entry.kind == "TABLE" and name in after.columns and _has_column_grants(name, before, after):
             after.columns[name] = [column.name for column in columns_of(scope, entry)]
+    for view, option in before.view_options:  # A view in a cycle gets its options from a later entry.
+        if any(option in entry.definition and view.item in entry.name for entry in scope.entries):
+            after.view_options.add((view, option))
     after.adopt_spelling(before)
     return after
 

@@ -59,6 +59,17 @@ SELECT schemaname::text, tablename::text, policyname::text, permissive = 'PERMIS
     concat(' USING (' || qual || ')', ' WITH CHECK (' || with_check || ')')
 FROM pg_policies
 """
+VIEW_OPTIONS = """
+SELECT nspname::text, relname::text, option_name
+FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace, pg_options_to_table(reloptions)
+WHERE CASE WHEN option_name IN ('security_invoker', 'security_barrier') THEN option_value::boolean END
+"""
+PARENTS = """
+SELECT ARRAY[cn.nspname, c.relname]::text[], ARRAY[pn.nspname, p.relname]::text[]
+FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid JOIN pg_class p ON p.oid = inhparent
+JOIN pg_namespace cn ON cn.oid = c.relnamespace JOIN pg_namespace pn ON pn.oid = p.relnamespace
+WHERE p.relkind = 'p'
+"""
 ROLE_NAMES = """
 SELECT id::text, CASE id WHEN 0 THEN '' ELSE pg_get_userbyid(id)::text END FROM unnest(%s::oid[]) AS id
 """
@@ -83,7 +94,9 @@ def read_privileges(session: Session) -> DatabaseAccess:
             oids.update([owner], (role for role, _, _ in grants))
         role_names = dict(session.execute(ROLE_NAMES, [list(oids)]).fetchall())
         defaults = read_default_privileges(session, everyone=True)
-    access = DatabaseAccess(defaults=defaults)
+        options = {(Name(schema, view), option) for schema, view, option in session.execute(VIEW_OPTIONS)}
+        parents = {Name(*partition): Name(*parent) for partition, parent in session.execute(PARENTS)}
+    access = DatabaseAccess(defaults=defaults, view_options=options, parents=parents)
     for kind, owner, secured, forced, grants, objects in rows:
         rights = set()
         for role, privilege, column in grants:

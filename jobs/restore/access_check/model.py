@@ -125,8 +125,8 @@ class Roles:
 class DatabaseAccess:
     """The rules of a database's objects, and its tables' policies by name.
 
-    Only a live database has its tables' `columns`, its SECURITY DEFINER routines in `definers`, and its
-    default privileges in `defaults`.
+    Only a live database has its tables' `columns`, its SECURITY DEFINER routines in `definers`, its
+    default privileges in `defaults`, its views' security options, and its partitions' `parents`.
     """
 
     objects: dict[Name, Rules] = field(default_factory=dict)
@@ -134,6 +134,8 @@ class DatabaseAccess:
     columns: dict[Name, list[str]] = field(default_factory=dict)
     definers: set[Name] = field(default_factory=set)
     defaults: list[DefaultPrivilege] = field(default_factory=list)
+    view_options: set[tuple[Name, str]] = field(default_factory=set)
+    parents: dict[Name, Name] = field(default_factory=dict)
 
     @property
     def owner(self) -> str:

@@ -29,9 +29,7 @@ NO_ROWS = "no rows of {}, because no policy applies"
 HIDDEN_ROWS = "rows of {} that row security should hide"
 CHANGE_TABLES = "change the owners or the policies of these tables."
 CHANGE_ROUTINES = "use ALTER ROUTINE ... OWNER TO."
-KEEP_IN_REFRESH = (
-    "Later refreshes do not repeat this. To keep them, end the refresh SQL with these lines, and"
-)
+KEEP_IN_REFRESH = "To keep them, end the refresh SQL with these lines. If they are gone already, also"
 
 
 def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user: str) -> Iterator[str]:
@@ -80,6 +78,10 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         )
         purpose = KEEP_IN_REFRESH if found.is_refresh else "To bring them back,"
         yield _warning([line], purpose, statements().restore_policies(policies), "")
+    if options := found.lost_view_options():
+        line = f"these views lose a security option: {format_names({str(view) for view, _ in options})}."
+        script = [f"ALTER VIEW {view.quoted} SET ({option} = true);" for view, option in options]
+        yield _warning([line], "To set it again,", script, "")
     if policies := found.returning_policies():
         line = f'these policies are new in "{database}": {format_names(map(str, policies))}.'
         script = [f"DROP POLICY IF EXISTS {policy.quoted};" for policy in policies]

@@ -24,7 +24,10 @@ from pgbr.util.text import format_names, join_first
 
 GAINED, LOST, DIFFERS = "access-gained", "access-lost", "access-differs"
 MAX_DETAILS = 5
-IN_REFRESH = "To keep the current access, end the refresh SQL with the statements that set it."
+IN_REFRESH = (
+    "To keep the current access, end the refresh SQL with the statements in the job's warnings. Its page "
+    "shows them, and so does `job wait` with `--json`."
+)
 
 
 @dataclass
@@ -60,6 +63,7 @@ def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
     gained.add_changes([change for change in found.gains if _has_existed(change, found)])
     lost.add_changes([change for change in found.losses if _has_existed(change, found)])
     gained.add("another role runs", found.reowned_definers())
+    gained.add("these views lose a security option:", {view for view, _ in found.lost_view_options()})
     wider, narrower = _sort_policies(found)
     gained.add("more rows may be visible, because these policies differ:", wider)
     lost.add("fewer rows are visible, because these policies differ:", narrower)

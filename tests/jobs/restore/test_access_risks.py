@@ -244,3 +244,41 @@ def test_privileges_are_compared_while_a_lock_hides_the_policies(cli, shop):
     assert not can_read(shop, "web")
     assert risks_of(row) == {"access-gained": False}
     assert "notes" not in row.found_risks[0].message
+
+
+@pytest.mark.parametrize(
+    ("option", "format"), [("security_invoker", "custom"), ("security_barrier", "plain")]
+)
+def test_view_that_would_lose_a_security_option_stops_a_replace(cli, shop, option, format):
+    options = "SELECT reloptions FROM pg_class WHERE relname = 'shown'"
+    shop.execute(f"CREATE VIEW shown AS TABLE notes; CREATE VIEW kept WITH ({option}) AS TABLE notes")
+    backup = cli.backup(shop, format=format)
+    shop.execute(f"ALTER VIEW shown SET ({option} = true)")
+
+    assert risks_in(cli.check(backup, shop)) == ({"access-gained"} if format == "custom" else set())
+    row = cli.restores.take(shop.registration, backup, "replace", shop.name)
+    assert (row.status, risks_of(row)) == ("failed", {"access-gained": False})
+    assert "public.kept" not in row.error
+    assert number(shop.server, shop.name, options) == [f"{option}=true"]
+
+    row = cli.run(backup, shop, "--accept=access-gained")
+    assert number(shop.server, shop.name, options) is None
+    follow(shop, row.warnings)
+    assert number(shop.server, shop.name, options) == [f"{option}=true"]
+
+
+def test_returning_partition_is_unfinished_if_it_gives_access_that_was_revoked_on_its_parent(cli, shop):
+    shop.execute("""CREATE TABLE events (id int) PARTITION BY LIST (id);
+        CREATE TABLE events_1 PARTITION OF events DEFAULT;
+        GRANT SELECT ON events, events_1 TO writers; GRANT SELECT ON events_1 TO stranger""")
+    backup = cli.backup(shop)
+    shop.execute("DROP TABLE events_1")
+    assert cli.run(backup, shop, "--table=events_1").risks is None
+    shop.execute("REVOKE ALL ON events FROM writers; DROP TABLE events_1")
+
+    row = cli.run(backup, shop, "--table=events_1")
+
+    assert (row.needs_attention, risks_of(row)) == (True, {"access-differs": False})
+    follow(shop, row.warnings)
+    assert not can_read(shop, "web", "events_1")
+    assert can_read(shop, "stranger", "events_1")

@@ -147,3 +147,14 @@ def test_refresh_stops_again_for_access_that_an_undone_one_took(site):
 
     assert as_application(site, IDS) == [(None,)]
     assert "--accept access-lost" in stopped.error
+
+
+def test_stopped_refresh_lists_the_statements_that_keep_the_access(site):
+    site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
+    stopped = site.refresh()
+    assert "--accept access-gained" in stopped.error
+
+    site.edit(refresh_sql="\n".join(map(script_in, reports(stopped.warnings or []))))
+
+    assert completed(site.refresh()).risks is None
+    assert as_application(site, IDS) == [([1, 2],)]
