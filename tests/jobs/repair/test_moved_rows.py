@@ -118,6 +118,16 @@ def test_row_with_an_id_that_moved_to_another_partition_is_a_conflict_without_th
     assert MAY_REMAIN not in " ".join(said(report))
 
 
+def test_updated_row_that_moved_to_another_partition_is_not_called_deleted(shop):
+    shop.run("""CREATE TABLE t (id serial, day int, total int, PRIMARY KEY (id, day)) PARTITION BY LIST (day);
+        CREATE TABLE first PARTITION OF t FOR VALUES IN (1); CREATE TABLE rest PARTITION OF t DEFAULT;
+        INSERT INTO t (day, total) VALUES (1, 10), (1, 20), (1, 30)""")
+    changes = shop.mistake("UPDATE t SET total = 0")
+    shop.run("UPDATE t SET day = 2 WHERE id = 1; DELETE FROM t WHERE id = 2")
+    found = {conflict.reason: conflict.rows for conflict in shop.preview(changes).conflicts}
+    assert found == {"moved to another partition later": 1, "deleted later": 1}
+
+
 def test_undo_warns_of_a_returned_row_whose_key_was_edited(shop):
     shop.run(f"{ROLES}; INSERT INTO roles VALUES (2, 'admin'), (3, 'admin')")
     shop.repair(shop.mistake("DELETE FROM roles"))

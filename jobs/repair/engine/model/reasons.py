@@ -19,6 +19,7 @@ DELETED_LATER = "deleted later"
 NOT_FOUND = "changed or deleted later"
 REWRITTEN = "inserted, and changed later in {}"
 MOVED = "inserted, and moved to another partition later"
+MOVED_LATER = "moved to another partition later"
 KEY_EDITED = "inserted, and given another key later"
 REINSERTED = "a row with the same values was inserted later"
 PARTLY_BACK = "a related row is already back, so its numbers may have been corrected"
@@ -59,6 +60,7 @@ REMEDIES = {
     DELETED_LATER: Remedy("If that delete was a mistake too, revert it first."),
     REWRITTEN: DELETE,
     MOVED: DELETE,
+    MOVED_LATER: CORRECT,
     KEY_EDITED: DELETE,
     REINSERTED: Remedy(
         "If the later rows are different ones, bring these back with `--allow-duplicates`.",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from psycopg import sql
+
 from jobs.repair.engine.model import reasons
-from jobs.repair.engine.staging.staged import Staged, set_conflict
+from jobs.repair.engine.staging.staged import Staged, has_rows, set_conflict
 from jobs.repair.engine.tables.catalog import (
     Description,
     compare,
@@ -18,15 +20,24 @@ from pgbr.postgres.client.connection.session import Session
 
 
 def mark_moved(session: Session, staged: Staged) -> None:
-    """Mark the wrongly inserted rows that seem to be gone, but are in another partition."""
-    is_same_row = _same_row(session, staged) if staged.has_deletes else ""
-    if is_same_row:
+    """Mark the wrongly inserted or updated rows that seem to be gone, but are in another partition."""
+    is_gone = f"p.pgbr_conflict = {sql.quote(reasons.DELETED_LATER)}"
+    lacks_updated = bool(staged.changed) and has_rows(session, f"{staged.plan} p WHERE {is_gone}")
+    is_same_row = _same_row(session, staged) if staged.has_deletes or lacks_updated else ""
+    if not is_same_row:
+        return
+    has_moved = f"""n.pgbr_n = p.pgbr_n AND EXISTS (
+        SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (
+            SELECT FROM {staged.plan} x WHERE (x.pgbr_leaf, x.pgbr_tid) = (l.pgbr_leaf, l.pgbr_tid)))"""
+    if staged.has_deletes:
         session.execute(f"""
             UPDATE {staged.plan} p SET pgbr_action = 'delete', {set_conflict(reasons.MOVED)}
-            FROM {staged.new} n WHERE n.pgbr_n = p.pgbr_n AND p.pgbr_action = 'none'
-            AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = p.pgbr_n)
-            AND EXISTS (SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (
-                SELECT FROM {staged.plan} x WHERE (x.pgbr_leaf, x.pgbr_tid) = (l.pgbr_leaf, l.pgbr_tid)))""")
+            FROM {staged.new} n WHERE p.pgbr_action = 'none' AND {has_moved}
+            AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = p.pgbr_n)""")
+    if lacks_updated:
+        session.execute(f"""
+            UPDATE {staged.plan} p SET {set_conflict(reasons.MOVED_LATER)}
+            FROM {staged.new} n WHERE {is_gone} AND {has_moved}""")
 
 
 def _same_row(session: Session, staged: Staged) -> str:
