@@ -234,7 +234,7 @@ _ROWS = (
     Risk(
         "stale-views",
         Effect.UNFINISHED,
-        "The reverted transaction refreshed a materialized view, which still shows the mistake.",
+        "A materialized view was refreshed by the mistake or after it, and still shows the mistake.",
         "Run REFRESH MATERIALIZED VIEW after the repair.",
     ),
     Risk(

@@ -15,7 +15,7 @@ from functools import partial
 
 from jobs.repair.engine.choices import Chosen, mark_kept, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
-from jobs.repair.engine.explaining import advice_facts, outline
+from jobs.repair.engine.explaining import advice_facts, outline, stale_views
 from jobs.repair.engine.explaining.cautions import (
     interleaved_cautions,
     migration_risks,
@@ -194,7 +194,7 @@ def reverse_changes(
             kept = _write(session, tables, references, report, following, is_locked=True)
             if journal.is_restored:
                 for staged in tables:
-                    report.warnings.extend(columns.drop_emptied(session, staged))
+                    report.warnings.extend(columns.drop_emptied(session, staged, journal.definitions))
         drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
         report = _recorded(report, risks)
@@ -339,6 +339,7 @@ def _completed(
     report = replace(report, outline=tables_in_order, left_out=chosen.left_out, risks=list(changes.risks))
     report.risks.extend(plan_risks(session, chosen.tables, report, policy, changes.xids))
     report.risks.extend(migration_risks(chosen.tables, report, changes))
+    report.risks.extend(stale_views.risks(session, chosen.tables, report, policy.first_xid))
     warnings = list(changes.warnings)
     if chosen.kept_records:
         warnings.append(KEPT_RECORDS.format(format_names(chosen.kept_records)))
@@ -447,5 +448,9 @@ def _save(
         "report": report.as_dict(),
         "warnings": report.warnings,
     }
-    journal = replace(journal, repair=state)
+    definitions = journal.definitions
+    for staged in tables:
+        for column in staged.missing:
+            definitions = (definitions or {}) | columns.read_definitions(session, staged, column.name)
+    journal = replace(journal, repair=state, definitions=definitions)
     return journal, journals.save(session, journal)

@@ -81,7 +81,7 @@ class Journal:
     `reset_privileges` is true if the steps grant the privileges of what they create. `monetary` is the
     lc_monetary of the steps and of the undo tables' text, or "" for the session's own. `exclusions` keep
     created tables out of publications. `definitions` are those that the created relations got (see
-    `later_definitions`). Journals of 1.5.0 and earlier have none.
+    `later_definitions`), or a repair's columns. Journals of 1.5.0 and earlier have none.
 
     The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.engine`).
     """

@@ -95,6 +95,35 @@ def test_dropped_columns_return_with_their_defaults_constraints_indexes_and_priv
     ]
 
 
+@pytest.mark.parametrize(
+    "later",
+    [
+        "ALTER TABLE orders ADD CHECK (status <> '')",
+        "CREATE INDEX ON orders (lower(status))",
+        'GRANT SELECT (status) ON orders TO "sample reader"',
+        "ALTER TABLE orders ALTER status SET DEFAULT 'draft'",
+    ],
+)
+def test_undo_keeps_a_recreated_column_that_has_later_definitions(make_live, later):
+    live = make_live("""
+        CREATE TABLE orders (id int PRIMARY KEY, status text DEFAULT 'new' UNIQUE);
+        INSERT INTO orders VALUES (1, 'paid')""")
+    live.run("ALTER TABLE orders DROP status")
+    row = repair(live, "--table=orders", "--column=status")
+    live.run("CREATE INDEX ON orders (id)")
+    live.undo(row)
+    assert live.ask("SELECT o::text FROM orders o") == ["(1)"]
+    live.undo(row, "--redo")
+    live.run(later)
+    catalog = live.ask(CATALOG)
+
+    for _ in range(2):
+        live.undo(row)
+        assert live.ask("TABLE orders") == [(1, None)]
+        live.undo(row, "--redo")
+        assert (live.ask("TABLE orders"), live.ask(CATALOG)) == ([(1, "paid")], catalog)
+
+
 def test_dropped_column_of_a_partitioned_table_returns_in_old_and_new_partitions(make_live):
     live = make_live("""
         CREATE TABLE events (id int PRIMARY KEY, score int NOT NULL DEFAULT 7 CHECK (score > 0),

@@ -195,6 +195,40 @@ def test_change_to_an_unlogged_table_leaves_the_job_unfinished(repairs, change, 
     assert shop.run("SELECT price FROM products ORDER BY id") == [20, 8]
 
 
+VIEWS = """
+CREATE VIEW prices AS SELECT id, price FROM products;
+CREATE MATERIALIZED VIEW offers AS TABLE prices; CREATE UNIQUE INDEX ON offers (id);
+CREATE MATERIALIZED VIEW earlier AS TABLE prices; CREATE MATERIALIZED VIEW ids AS SELECT id FROM products
+"""
+
+
+@pytest.mark.parametrize(
+    ("kind", "change", "how"),
+    [
+        ("transaction", WRONG_PRICES, ""),
+        ("transaction", "DELETE FROM products WHERE id = 1", "CONCURRENTLY"),
+        ("backup", WRONG_PRICES, "CONCURRENTLY"),
+    ],
+)
+def test_only_a_view_that_was_refreshed_after_the_mistake_is_stale(repairs, kind, change, how):
+    shop = repairs.start(f"{PRICES}; {VIEWS}")
+    options = make_mistake(shop, kind, change, "products")
+    if kind == "backup":
+        options.append("--column=price")
+    shop.run(f"REFRESH MATERIALIZED VIEW {how} offers; GRANT SELECT ON earlier TO PUBLIC")
+    if change == WRONG_PRICES:
+        shop.run("REFRESH MATERIALIZED VIEW ids")
+    else:
+        until(lambda: shop.run("SELECT pg_stat_get_tuples_deleted('offers'::regclass)") == [1], "statistics")
+
+    job = repairs.repair(*options, "--accept=stale-views")
+
+    assert [(risk.name, risk.objects) for risk in job.found_risks] == [("stale-views", ["public.offers"])]
+    totals = "SELECT sum(price) FROM products UNION ALL SELECT sum(price) FROM earlier"
+    assert shop.run(totals) == [28, 28]
+    assert shop.run("SELECT sum(price) FROM offers") != [28]
+
+
 def test_view_that_the_mistake_refreshed_leaves_the_job_unfinished(repairs):
     shop = repairs.start(f"{PRICES}; CREATE MATERIALIZED VIEW offers AS SELECT max(price) FROM products")
     mistake = shop.commit(f"{WRONG_PRICES}; REFRESH MATERIALIZED VIEW offers")

@@ -12,7 +12,25 @@ from jobs.repair.engine.tables.errors import error_without_values
 from jobs.restore.tables.foreign_keys import incoming_keys
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
-from pgbr.util.text import quote_identifier
+from pgbr.util.text import format_names, quote_identifier
+
+# What DROP COLUMN removes without asking, apart from NOT NULL and what a partition gets from its parent.
+DEFINITIONS = """
+WITH columns AS (
+    SELECT *, attrelid = %(oid)s::oid AS is_root FROM pg_attribute WHERE attname = %(name)s
+    AND attrelid IN (SELECT %(oid)s::oid UNION SELECT relid FROM pg_partition_tree(%(oid)s::oid))
+)
+SELECT concat('the ', o.type, ' ', o.identity), md5(concat(pg_get_expr(adbin, adrelid), conbin))
+FROM columns JOIN pg_depend d
+    ON (refclassid, refobjid, refobjsubid, deptype) = ('pg_class'::regclass, attrelid, attnum, 'a')
+LEFT JOIN pg_constraint k ON classid = 'pg_constraint'::regclass AND k.oid = objid
+LEFT JOIN pg_attrdef f ON classid = 'pg_attrdef'::regclass AND f.oid = objid,
+pg_identify_object(classid, objid, 0) o
+WHERE contype IS DISTINCT FROM 'n' AND conislocal IS NOT FALSE AND (is_root OR f.oid IS NULL)
+AND NOT EXISTS (SELECT FROM pg_depend p WHERE (p.classid, p.objid, p.deptype) = (d.classid, d.objid, 'P'))
+UNION ALL SELECT 'the privileges on ' || o.identity, md5(concat(attacl))
+FROM columns, pg_identify_object('pg_class'::regclass, attrelid, attnum) o WHERE is_root OR attacl IS NOT NULL
+"""
 
 
 def add_missing(session: Session, staged: Staged) -> None:
@@ -45,13 +63,26 @@ def allow_nulls(session: Session, staged: Staged) -> None:
     staged.live = catalog.describe(session, table)
 
 
-def drop_emptied(session: Session, staged: Staged) -> Iterator[str]:
-    """Drop the columns that the repair added, unless they hold later writes, and yield warnings."""
+def read_definitions(session: Session, staged: Staged, column: str) -> dict[str, str]:
+    """Return a digest of each object that would be dropped with a column, by its description."""
+    return dict(session.execute(DEFINITIONS, {"oid": staged.live.table.oid, "name": column}).fetchall())
+
+
+def drop_emptied(session: Session, staged: Staged, restored: dict[str, str] | None) -> Iterator[str]:
+    """Drop the columns that the repair added, unless they have later values or definitions. Yield warnings.
+
+    `restored` are the definitions that the repair gave them. Journals of 1.5.0 and earlier have none.
+    """
     for column in staged.changes.dropped:
         name, table = quote_identifier(column.name), staged.live.quoted
         statement = f"ALTER TABLE {table} DROP COLUMN {name}"
-        has_values = has_rows(session, f"{table} WHERE num_nulls({name}) = 0")
-        reason = "it has values that were written later" if has_values else _attempt(session, statement)
+        current = read_definitions(session, staged, column.name)
+        if has_rows(session, f"{table} WHERE num_nulls({name}) = 0"):
+            reason = "it has values that were written later"
+        elif restored and (later := [one for one in current if current[one] != restored.get(one)]):
+            reason = f"Redo would lose the later changes to {format_names(later)}"
+        else:
+            reason = _attempt(session, statement)
         if reason:
             yield (
                 f"The column {column.name} of {staged.live.name} was kept, because {reason}. It lacks the "
