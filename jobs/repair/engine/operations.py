@@ -152,9 +152,7 @@ def reverse_changes(
         allow_overlaps=state.get("allow_overlaps", False),
         can_adjust=False,
         first_xid=state.get("xid"),
-        includes_trigger_writes=not any(
-            risk.name == "skipped-triggers" for risk in journal_report(journal).risks
-        ),
+        includes_trigger_writes=not _has_skipped_triggers(journal),
     )
     load = partial(load_undo_rows, session, journal, earlier)
     with explaining_errors(session):
@@ -208,6 +206,10 @@ def journal_report(journal: Journal) -> RepairReport:
     state = journal.repair or {}
     risks = [FoundRisk.from_dict(one) for one in state.get("risks", ())]
     return replace(RepairReport.from_dict(state["report"]), warnings=state["warnings"], risks=risks)
+
+
+def _has_skipped_triggers(journal: Journal) -> bool:
+    return any(risk.name == "skipped-triggers" for risk in journal_report(journal).risks)
 
 
 def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
