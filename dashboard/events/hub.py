@@ -247,7 +247,8 @@ class Hub:
 def _parse_event(payload: str) -> tuple[int, JobEvent]:
     data = json.loads(payload)
     user_id = int(data["user"])
-    return user_id, JobEvent(str(data["queue"]), str(data["event"]), str(data["id"]), "unfinished" in data)
+    is_unfinished = bool(data.get("unfinished"))
+    return user_id, JobEvent(str(data["queue"]), str(data["event"]), str(data["id"]), is_unfinished)
 
 
 # The process-wide hub

@@ -19,6 +19,7 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.models.activity import TimelineLine
+from jobs.risks.found import FoundRisk
 from schedules.models import Schedule, SchedulePing, SkippedSlot
 from tests.abuse.role_requests import KINDS, OwnedObjects
 
@@ -84,7 +85,9 @@ def texts(model: type[models.Model], number: int) -> dict[str, Any]:
     for column in model._meta.concrete_fields:
         if column.name in INTERPRETED_COLUMNS or column.choices:
             continue
-        if isinstance(column, models.JSONField):
+        if column.name == "risks":
+            found["risks"] = [FoundRisk("steps-left", TEXT, [TEXT], remedy=TEXT).as_dict()]
+        elif isinstance(column, models.JSONField):
             found[column.name] = dict.fromkeys(NAMES, TEXT) | {"values": {TEXT: [TEXT, TEXT]}}
         elif isinstance(column, models.CharField | models.TextField):
             longest = column.max_length or 10_000

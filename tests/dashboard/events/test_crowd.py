@@ -81,7 +81,8 @@ def _memory_with_all_streams(website: Website, worker: int, user: User, other_us
         ]
         crowd.until(lambda: all(len(one.events) == 11 for one in crowd.all), "nothing is lost")
         for at, one in enumerate(crowd.all):
-            own = [note._asdict() for number, note in enumerate(told) if number // 5 % 2 == at % 2]
+            notes = [note for number, note in enumerate(told) if number // 5 % 2 == at % 2]
+            own = [{"queue": note.queue, "event": note.event, "id": note.id} for note in notes]
             assert [event.data for event in one.events] == [{}, *own]
 
         assert website.request(user, "GET", "/admin/").status == 200

@@ -136,7 +136,8 @@ def test_browser_gets_a_refresh_event_after_the_listen_connection_is_terminated(
     pages.until(lambda: bool(one.events), "it is told")
     assert one.events[0].kind == "refresh"
     told = send_job_event(user.pk, "completed")
-    pages.until(lambda: one.events[-1].data == told._asdict(), "it hears again")
+    expected = {"queue": "backup", "event": "completed", "id": told.id}
+    pages.until(lambda: one.events[-1].data == expected, "it hears again")
 
 
 def test_event_stream_client_that_never_reads_is_dropped(
