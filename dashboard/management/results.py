@@ -145,18 +145,14 @@ def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues])
     for key in REPLAY_NOTICES:
         if notice := view.repair.get(key):
             lines += [f"  {printable(notice)}"]
-    if is_preview:
-        lines += [f"  risk ({risk.name}): {printable(risk.text)}" for risk in view.found_risks]
     if is_preview and (report.has_changes or advice.keep_columns):
         lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, advice)]
     elif report.blocked_seconds:
         lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
     elif report.has_changes:
         lines += ["  no table was locked, only the returning rows and their parents"]
-    if is_preview and (names := [risk.name for risk in view.found_risks if not risk.accepted]):
-        options = " ".join([advice.options, *(f"--accept={name}" for name in names)]).strip()
-        apply = f"{command('repair')} {shlex.quote(view.database)} --apply {view.id} {options}"
-        lines += [f"  To accept the risks, use `{printable(apply)}`."]
+    if is_preview:
+        lines += _format_risks(view, advice.options)
     if is_preview and report.counters:
         options = " ".join(f"--adjust-column {shlex.quote(name)}" for name in report.counters)
         lines += [f"  If these are totals that later writes added to, add `{printable(options)}`."]
@@ -202,6 +198,17 @@ def _adding(view: JobView, ids: Sequence[str]) -> str:
     names = repair_names(server, view.database, view.database) if server else [view.database]
     options = [*transaction_options([*repair["transactions"], *ids]), *policy_options(repair), "--preview"]
     return f"{command('repair')} {escape_controls(shlex.join([*names, *options]))}"
+
+
+def _format_risks(preview: JobView, advised_options: str) -> list[str]:
+    """Return a line for each risk of a preview, and one with the command that accepts them."""
+    lines = [f"  risk ({risk.name}): {printable(risk.text)}" for risk in preview.found_risks]
+    accepting = [f"--accept={risk.name}" for risk in preview.found_risks if not risk.accepted]
+    if accepting:
+        options = " ".join([advised_options, *accepting]).strip()
+        apply = f"{command('repair')} {shlex.quote(preview.database)} --apply {preview.id} {options}"
+        lines += [f"  To accept the risks, use `{printable(apply)}`."]
+    return lines
 
 
 def _apply_advice(view: JobView, advice: Advice) -> list[str]:

@@ -84,14 +84,21 @@ def build_manifest(
         "started_at": started_at.isoformat(),
         "ended_at": ended_at.isoformat(),
     }
-    if outside := [list(one) for one in source.outside_objects]:  # A trigger's arguments may be secrets.
-        manifest[OUTSIDE_KEY] = _encrypt(outside, sealed) if sealed else outside
+    if source.outside_objects:
+        manifest[OUTSIDE_KEY] = _outside_section(source, sealed)
     settings = {key: manifest["database"][key] for key in SETTINGS}
     if sealed and flags.format == "plain" and any(settings.values()):
         encrypted = _encrypt(settings, sealed)
         # Workers of 1.5.0 restore the settings from the job's row, so only `readable_part` removes them.
         return manifest | {"format_version": ENCRYPTED_SETTINGS_VERSION, SETTINGS_KEY: encrypted}
     return readable_part(manifest)
+
+
+def _outside_section(source: SourceDatabase, recipients: Sequence[str]) -> object:
+    outside = [list(one) for one in source.outside_objects]
+    if recipients:  # A trigger's arguments may be secrets.
+        return _encrypt(outside, recipients)
+    return outside
 
 
 def _encrypt(value: object, recipients: Sequence[str]) -> str:

@@ -186,7 +186,8 @@ class Command(AcceptingCommand, RowsCommand):
     def _show_risks(self, preview: JobView, options: Mapping[str, Any]) -> None:
         """Print the risks that the user has not accepted, and refuse if one would stop the repair."""
         risks = [one for one in preview.found_risks if not (one.accepted or one.name in options["accept"])]
-        if stopping := [risk for risk in risks if risk.stops]:
+        stopping = [risk for risk in risks if risk.stops]
+        if stopping:
             names = sorted({*options["accept"], *(risk.name for risk in stopping)})
             apply = f"{command('repair')} {shlex.quote(preview.database)} --apply {preview.id}"
             apply += "".join(f" --accept={name}" for name in names) + account_options(options)

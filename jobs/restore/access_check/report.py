@@ -71,14 +71,21 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         otherwise = CHANGE_ROUTINES if others else "run the statements of the earlier warning."
         lines = _describe_definers(found, definers, found.source)
         yield _warning(lines, "To change that,", script, otherwise)
+    yield from _row_security_warnings(found, flags, database, user)
+    if not found.is_refresh:  # A refresh copies the target's.
+        yield from _default_warnings(found.lost_defaults(), found.gained_defaults(), database)
+
+
+def _row_security_warnings(found: Comparison, flags: RestoreFlags, database: str, user: str) -> Iterator[str]:
     if not flags.no_policies and (policies := found.replaced_policies()):
         line = (
             f'these policies of "{database}" are gone or now have the source\'s conditions, so their tables '
             f"may show other rows: {format_names(map(str, policies))}."
         )
         purpose = KEEP_IN_REFRESH if found.is_refresh else "To bring them back,"
-        yield _warning([line], purpose, statements().restore_policies(policies), "")
-    if options := found.lost_view_options():
+        yield _warning([line], purpose, Statements(found, database, user).restore_policies(policies), "")
+    options = found.lost_view_options()
+    if options:
         line = f"these views lose a security option: {format_names({str(view) for view, _ in options})}."
         script = [f"ALTER VIEW {view.quoted} SET ({option} = true);" for view, option in options]
         yield _warning([line], "To set it again,", script, "")
@@ -86,8 +93,6 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         line = f'these policies are new in "{database}": {format_names(map(str, policies))}.'
         script = [f"DROP POLICY IF EXISTS {policy.quoted};" for policy in policies]
         yield _warning([line], "To remove them,", script, "")
-    if not found.is_refresh:  # A refresh copies the target's.
-        yield from _default_warnings(found.lost_defaults(), found.gained_defaults(), database)
 
 
 def _default_warnings(

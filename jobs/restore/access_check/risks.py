@@ -68,17 +68,21 @@ def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
     gained.add("more rows may be visible, because these policies differ:", wider)
     lost.add("fewer rows are visible, because these policies differ:", narrower)
     if not found.is_refresh:  # A refresh copies the target's default privileges.
-        for default in found.gained_defaults():
-            evidence = gained if default.added else lost
-            evidence.details.append(f"by a new default, {describe_default(default)}")
-        for default in found.lost_defaults():
-            evidence = lost if default.added else gained
-            evidence.details.append(f"the default ends by which {describe_default(default)}")
+        _add_defaults(found, gained, lost)
     risks = [
         *gained.as_risks(GAINED, f'Logins gain access in "{database}"'),
         *lost.as_risks(LOST, f'Logins lose access in "{database}"'),
     ]
     return [replace(risk, remedy=IN_REFRESH) for risk in risks] if found.is_refresh else risks
+
+
+def _add_defaults(found: Comparison, gained: _Evidence, lost: _Evidence) -> None:
+    for default in found.gained_defaults():
+        evidence = gained if default.added else lost
+        evidence.details.append(f"by a new default, {describe_default(default)}")
+    for default in found.lost_defaults():
+        evidence = lost if default.added else gained
+        evidence.details.append(f"this default ends: {describe_default(default)}")
 
 
 def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[FoundRisk]:

@@ -115,9 +115,11 @@ class _Planner:
         live = self._find_live(tables)
         changed = _changed_columns(tables, live)
         if self.flags.clean and (changed or not tables) and self._can_be_dropped():
-            return NotInPlace(
-                [findings.dropped_and_recreated(changed), *findings.recreated_sequences(self.selected)]
-            )
+            report = [findings.dropped_and_recreated(changed)]
+            # The job can advance only the sequences that the target still has.
+            if self.flags.advance_sequences is False or len(live) < len(self.roots):
+                report += findings.recreated_sequences(self.selected)
+            return NotInPlace(report)
         recreation, left_out = self._recreation()
         parents = self._parents_of_created(tables)
         anchors = _tables_of(live) + queries.find_tables(self.session, list(parents))

@@ -20,7 +20,7 @@ WARNING = "given out again"
     [
         ("serial", 'DROP TABLE "Orders"', []),
         ("int GENERATED ALWAYS AS IDENTITY", 'DROP TABLE "Orders"', []),
-        ("serial", 'ALTER TABLE "Orders" ADD note text', ["--clean"]),
+        ("serial", 'ALTER TABLE "Orders" ADD note text', ["--clean", "--no-advance-sequences"]),
     ],
     ids=["serial", "identity", "clean"],
 )
