@@ -46,6 +46,7 @@ class RewriteGuard:
 
     Run each attempt with `flags`, whose children a restart updates.
     Clear `may_connect` if the guard's connection could take the slot that a worker of pg_dump needs.
+    Clear `has_other_users` for a server on which nothing can change.
     """
 
     source: SourceDatabase
@@ -55,6 +56,7 @@ class RewriteGuard:
     control: JobControl
     suspects: list[str] = field(default_factory=list)
     may_connect: bool = True
+    has_other_users: bool = True
 
     def __post_init__(self) -> None:
         self._before = self.source.files
@@ -77,7 +79,7 @@ class RewriteGuard:
         if child.returncode and not children.tables:  # pg_dump fails if one of these was dropped.
             return
         after = read_state() if read_state else None  # Its session waits for this call.
-        if not (self._before or self.flags.has_table_patterns):
+        if not (self.has_other_users and (self._before or self.flags.has_table_patterns)):
             return
         if (after := after or self._read_state()) is None:
             self.suspects = []

@@ -101,7 +101,6 @@ def _dump(
     login = recovered.login.replace_database(name)
     unlogged, absent, monetary = _prepare(login, folder)
     source = inspect_source(login, DUMP_FLAGS, folder, APPLICATION_NAME, control)
-    source = replace(source, files={})  # Nothing else uses this server, so no dump needs a restart.
     dumper = _Dumper(job, source, folder, control)
     dump_flags = DUMP_FLAGS
     if request is not None and request.flags.selects:
@@ -168,6 +167,7 @@ class _Dumper:
         # The dump has a separate control, so that a full disk can stop it without stopping the job.
         own = JobControl()
         dump = Dump(self.source, flags, self.folder, self.environment, own, None)
+        dump.guard.has_other_users = False
         try:
             with (
                 self.control.kill_on_stop(lambda: own.stop(self.control.why or Stop.CANCEL)),
