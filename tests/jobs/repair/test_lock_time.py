@@ -109,11 +109,11 @@ def test_duplicates_are_searched_before_the_lock_and_counted_from_the_locked_pla
     changes = shop.mistake("DELETE FROM lines WHERE uid < 4; UPDATE lines SET a = 0")
     # The first two differ from a deleted row in one value, and the last in two.
     rows_file(changes.folder, 0, "staying").write_text("5\t5\t1\t1\t9\n6\t6\t9\t2\t2\n7\t7\t3\t9\t9\n")
-    assert "resemble 2 inserted rows" in " ".join(shop.preview(changes).warnings)
+    assert "resemble 2 inserted rows" in str(shop.preview(changes).risks)
     shop.run("INSERT INTO lines VALUES (2)")
-    warnings = []
-    trace = traced(lambda: warnings.extend(shop.repair(changes, skip_conflicts=True).warnings))
-    assert "resemble 1 inserted row " in " ".join(warnings)
+    risks = []
+    trace = traced(lambda: risks.extend(shop.repair(changes, skip_conflicts=True).risks))
+    assert "resemble 1 inserted row " in str(risks)
     assert trace.count("hashtext") == 0
 
 

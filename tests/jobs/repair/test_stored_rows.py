@@ -116,7 +116,10 @@ def test_row_values_appear_in_no_log_notification_or_unencrypted_column(backed_u
 
     name = f"{backed_up.name} (via shop)"
     titles = [title for _, title in collect_notifications() if "repair" in title]
-    assert titles == [f"The repair of {name} completed", *[f"The repair of {name} failed"] * 3]
+    assert titles == [
+        f"The repair of {name} completed, but is unfinished",
+        *[f"The repair of {name} failed"] * 3,
+    ]
     with connection.cursor() as cursor:
         for table in connection.introspection.table_names():
             cursor.execute(f'SELECT t::text FROM "{table}" t WHERE t::text LIKE %s', [f"%{MARKER}%"])

@@ -35,8 +35,9 @@ ASSIGNMENT = re.compile(
     rf"(?:;|\b(?:BEGIN|THEN|ELSE|LOOP))\s*NEW\.({NAME})\s*:?=|\bINTO\s+NEW\.({NAME})", re.IGNORECASE
 )
 ADD_TABLES = (
-    "Add {} to the repair. To take back its updated rows from a backup or a time, add `--until now` too. If "
-    "it is only a log, accept the risk."
+    "Add {} to the repair. To take back its updated rows from a backup or a time, add `--until now` too. "
+    "That also takes back what the trigger wrote for later rows, so check those in the preview. If it is "
+    "only a log, accept the risk."
 )
 ADD_COLUMNS = "Repair these columns too."
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.bounded import BoundedQueries
+from jobs.restore.tables.batches import fetch_each
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
@@ -35,10 +36,12 @@ def risks(
 ) -> Iterator[FoundRisk]:
     """Yield a risk for the views that read what the finished plans change, if they are newer than that."""
     queries = BoundedQueries(session)
-    stale = set()
+    changes = []
     for staged, counts in zip(tables, report.tables, strict=True):
         columns = None if counts.inserted or counts.deleted else list(staged.changed)
-        views = session.execute(VIEWS, {"oid": staged.live.table.oid, "columns": columns}).fetchall()
+        changes.append({"oid": staged.live.table.oid, "columns": columns})
+    stale = set()
+    for staged, counts, views in zip(tables, report.tables, fetch_each(session, VIEWS, changes), strict=True):
         mistake_age = _mistake_age(session, staged, first_xid) if views and counts.has_changes else None
         for name, view, age, has_lost_rows in views:
             if mistake_age is None or age >= mistake_age:

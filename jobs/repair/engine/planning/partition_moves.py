@@ -21,6 +21,8 @@ from pgbr.postgres.client.connection.session import Session
 
 def mark_moved(session: Session, staged: Staged) -> None:
     """Mark the wrongly inserted or updated rows that seem to be gone, but are in another partition."""
+    if staged.live.table.kind != "p":
+        return
     is_gone = f"p.pgbr_conflict = {sql.quote(reasons.DELETED_LATER)}"
     lacks_updated = bool(staged.changed) and has_rows(session, f"{staged.plan} p WHERE {is_gone}")
     is_same_row = _same_row(session, staged) if staged.has_deletes or lacks_updated else ""
