@@ -136,6 +136,7 @@ def plan_of(schedule: Schedule) -> Plan:
     """Return a schedule's stored settings, unvalidated. A manually edited row may be invalid."""
     names = [each.name for each in fields(Plan) if each.name not in ("policy", "storages")]
     columns = {name: getattr(schedule, name) for name in names}
+    columns["accept"] = tuple(schedule.accept)
     return Plan(**columns, policy=Policy.of(schedule), storages=tuple(targets_of(schedule)))
 
 
