@@ -41,7 +41,7 @@ def missing_rows_risks(inside: Session, database: str, incomplete: Collection[st
         message = (
             f'These tables of "{database}" lose rows that the source has not saved: {format_names(names)}. '
             "The WAL and a standby have no rows of unlogged tables, row security hides rows from a dump, "
-            "and `--exclude-table-data` leaves them out."
+            "and a backup can exclude them."
         )
         yield FoundRisk(ROWS_MISSING, message, names)
 
