@@ -67,7 +67,7 @@ INVALID_SETTINGS: list[tuple[dict[str, Any], type[Exception], str]] = [
     ({"policy": Policy(keep_last=-1)}, ServiceError, "`--keep-last` must be a whole number from 1 to 100000"),
     ({"policy": Policy(keep_days=10**6)}, ServiceError, "`--keep-days` must be"),
     ({"policy": Policy(keep_bytes=2**63)}, ServiceError, "`--keep-bytes` must be"),
-    ({"keep_failed": -1}, ServiceError, "`--keep-failed` must be a whole number from 0"),
+    ({"keep_failed": -1}, ServiceError, "keep_failed must be a whole number from 0"),
     ({"ping_start_url": "ftp://example.com"}, ServiceError, "start URL must look like https://"),
     ({"ping_success_url": "https:///path"}, ServiceError, "success URL must look like https://"),
     ({"ping_success_url": "https://example.com/a b"}, ServiceError, "must look like https://"),

@@ -68,7 +68,7 @@ def test_writes_during_the_copy_are_reported_and_must_be_accepted(
     page, printed = client.get(url_of(row, "change")).text, call("wait_job", *job).out
     assert '"badge-text">unfinished<' in page
     assert url_of(row, "switch_over") in page
-    assert f"database switch-over {row.pk}" in printed
+    assert "switch-over" not in printed  # Its advice is to migrate again.
     assert api.get(f"/jobs/{row.pk}").json()["source_writes"]["tables"] == ["public.orders"]
     refusals = [call("switch_over", *job, *flag) for flag in ([], ["--check"], ["--yes"])]
     answers = [api.post(path, body) for body in ({}, {"confirm": "shop"})]

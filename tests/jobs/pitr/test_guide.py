@@ -263,7 +263,7 @@ def test_dropped_table_leads_to_a_checked_recovery_and_then_leaves_the_panel(sho
     job = RestoreJob.objects.get()
     assert (job.mode, job.flags, job.recovery["before"]) == (
         "existing",
-        {"tables": ["public.items"]},
+        {"tables": ["public.items"], NEEDS_NEW_WORKER: True},
         point.public_id,
     )
     assert recent_incidents(server.user)
@@ -357,7 +357,7 @@ def test_lost_server_is_replaced_and_the_job_offers_switch_over(url, user, super
     started = submit(root, review(root, page), step="go")
     job = RestoreJob.objects.get()
     assert (job.database.name, job.database.user, job.target_name) == ("shop-new", user, f"{NAME}_lost")
-    assert (job.mode, job.flags) == ("new", {"missing_roles": "create"})
+    assert (job.mode, job.flags) == ("new", {"missing_roles": "create", NEEDS_NEW_WORKER: True})
     RestoreJob.objects.update(status="completed")
     switch = reverse("admin:jobs_restorejob_switch_over", args=[job.pk])
     assert switch in root.get(started.url).text

@@ -21,7 +21,7 @@ CREATE TABLE users (id int PRIMARY KEY, name text, credential text, api_key text
 CREATE TABLE authtoken_token (key text PRIMARY KEY, user_id int);
 INSERT INTO users SELECT n, 'Ada', '{OLD_HASH}', 'zzz1', '{{"access_token": "zzz2"}}'
 FROM generate_series(1, 2) n;
-INSERT INTO authtoken_token VALUES ('zzz3', 1)
+INSERT INTO authtoken_token VALUES (repeat('zzz3', 10), 1)
 """
 MISTAKE = f"""
 UPDATE users SET credential = '{NEW_HASH}', api_key = 'zzz4', profile = '{{}}';

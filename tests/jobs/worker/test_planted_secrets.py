@@ -214,7 +214,7 @@ def fail_each_kind(jobs, shop, repair, folder):
     jobs.fail("backups", "drill", "latest:shop")
     jobs.fail("restore", "latest:shop", "--into", "shop", "--as", "rejected")
     jobs.complete("restore", "latest:shop", "--into", "shop", "--as", "partial", "--continue-on-error")
-    jobs.fail("restore", "latest:shop", "--into", "shop", "--table", "customers", "--yes")
+    jobs.fail("restore", "latest:shop", "--into=shop", "--table=customers", "--accept=failed-drill", "--yes")
     jobs.fail("database", "migrate", "--from", "shop", "--to", "shop", "--as", "rejected")
     jobs.fail("recover", "shop", "--at", stored_moment(), "--into", "shop", "--as", "rejected")
     # A repair would report this constraint's rows as conflicts. The index rejects them with an error.

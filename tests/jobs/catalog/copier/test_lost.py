@@ -240,6 +240,7 @@ def test_a_schedules_backup_is_decrypted_with_the_stored_key_of_its_lost_storage
 ) -> None:
     key = age.generate_key()
     backup = stored(schedule_id=schedule_to(database, first, nas).pk)
+    Storage.objects.filter(origin="built_in").exclude(pk=first.pk).delete()  # The schedule has created it.
     set_encryption(first, [age.public_key(key)], [key], by=superuser)
     backup.copies.update(storage=nas, storage_key="shop/1.dump.age")
     backup.manifest = {"sealed": True}
