@@ -24,10 +24,7 @@ from pgbr.util.text import format_names, join_first
 
 GAINED, LOST, DIFFERS = "access-gained", "access-lost", "access-differs"
 MAX_DETAILS = 5
-IN_REFRESH = (
-    "To keep the current access, end the refresh SQL with the statements in the job's warnings. Its page "
-    "shows them, and so does `job wait` with `--json`."
-)
+IN_REFRESH = "To keep the current access, end the refresh SQL with the statements on the job's page."
 
 
 @dataclass
