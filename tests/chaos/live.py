@@ -17,14 +17,21 @@ from tests.chaos.flows.browsing import Browser
 
 SILENCE = 40.0  # The read timeout in seconds. The server sends a keep-alive comment sooner.
 AGAIN = 0.3
-JOBS = "SELECT id, queue, status FROM job_queue WHERE user_id = %s"
+JOBS = """
+SELECT id, queue, CASE WHEN status = 'completed' AND id IN (
+    SELECT id FROM (
+        SELECT id, risks, failed_statements FROM restore_jobs WHERE mode <> 'drill'
+        UNION ALL SELECT id, risks, failed_statements FROM migration_jobs
+    ) AS writing WHERE failed_statements > 0 OR risks @> '[{"effect": "unfinished"}]'
+) THEN 'unfinished' ELSE status END FROM job_queue WHERE user_id = %s
+"""
 OWNED = """
 SELECT id FROM job_queue WHERE user_id = %(user)s UNION SELECT id FROM backup_jobs WHERE user_id = %(user)s
 UNION SELECT id FROM restore_jobs WHERE user_id = %(user)s
 UNION SELECT id FROM migration_jobs WHERE user_id = %(user)s
 """
 SHOWN = {"active": "running"}
-FINAL = {"completed", "failed", "cancelled", "gone"}
+FINAL = {"completed", "unfinished", "failed", "cancelled", "gone"}
 
 
 class Page:

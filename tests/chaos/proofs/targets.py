@@ -16,6 +16,7 @@ from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, TimelineLine
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.undo_state import TargetJob
+from jobs.undo.operations import drop_previous
 from jobs.undo.reconcile import reconcile_interrupted_undos
 from tests.chaos.flows.scene import Scene, drop
 from tests.chaos.ledger import Snapshot, Torn, look
@@ -78,6 +79,9 @@ def inconsistent_targets(scene: Scene) -> Iterator[str]:
         until(_previous_databases_reconciled, "what came of every undo, redo and drop is known", seconds=60)
     except AssertionError as error:
         yield str(error)
+    for stopped in RestoreJob.objects.filter(held__isnull=False):
+        if stopped.held_name:  # It accepts no connections, and would stay for a day.
+            drop_previous(stopped, by=stopped.user)
     places, contents, torn = _contents(scene)
     yield from torn
     known_names = set()
