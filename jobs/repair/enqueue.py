@@ -140,7 +140,7 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
                     raise
                 findings.append(Finding("stop", str(error)))  # The refusal must not hide the risk.
     if order.mode == PREVIEW:  # It changes nothing, so no risk stops it.
-        findings = [replace(one, level="warn") if one.risk else one for one in findings]
+        findings = [replace(finding, level="warn") if finding.risk else finding for finding in findings]
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
 

@@ -44,7 +44,7 @@ class FoundRisk:
 
     @property
     def advice(self) -> str:
-        """What the user can do next."""
+        """The remedy, with the option that accepts the risk if it stops the job."""
         if self.stops:
             return f"{self._remedy} To continue anyway, use `--accept {self.name}`."
         return self._remedy if self.effect == Effect.UNFINISHED else ""

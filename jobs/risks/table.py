@@ -17,7 +17,7 @@ KEEP_ACCESS = (
 
 
 class Effect(StrEnum):
-    """What a risk does to a job whose user has not accepted it."""
+    """The effect of a risk on a job whose user has not accepted it."""
 
     STOPS = "stops"
     UNFINISHED = "unfinished"

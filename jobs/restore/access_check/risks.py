@@ -29,7 +29,7 @@ IN_REFRESH = "To keep the current access, end the refresh SQL with the statement
 
 @dataclass
 class _Evidence:
-    """What changes in one direction: a phrase for each change, and the logins and objects concerned."""
+    """The gains or the losses of access: a phrase for each, and the logins and objects concerned."""
 
     about_rows: str
     details: list[str] = field(default_factory=list)

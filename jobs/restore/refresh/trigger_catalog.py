@@ -43,7 +43,7 @@ class Trigger:
 
     If it `inserts` rows, `logs` are the tables that get them, as far as they are known. It is an audit if it
     adds rows for updates or deletes, and replaces none. One that `may_cancel` an update or a delete
-    `is_paused` like an audit, unless the SQL may rely on what else it does.
+    `is_paused` like an audit, unless the SQL may rely on its other effects.
     """
 
     kind: str

@@ -1,4 +1,4 @@
-"""What the WAL shows of the time after the reverted transactions."""
+"""The writes that the WAL records after the reverted transactions."""
 
 from __future__ import annotations
 

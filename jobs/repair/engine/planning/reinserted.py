@@ -64,7 +64,7 @@ def find(session: Session, staged: Staged, xids: Collection[int], first_xid: int
 
 
 def _compared_columns(session: Session, staged: Staged) -> list[str]:
-    """Leave out the part of the key that a new row gets anew, which is any that refers to no parent."""
+    """Return the columns to compare. Key columns that refer to no parent differ in a reinserted row."""
     if not staged.has_inserts:
         return []
     live = staged.live

@@ -25,7 +25,7 @@ def test_check_and_lists_mark_the_backups_since_an_open_alert_and_name_the_last_
     live = make_live("CREATE TABLE orders AS SELECT generate_series(1, 50) AS id")
     name, user, good = live.database.name, live.database.user, back_up(live)
     live.run("TRUNCATE orders")
-    other = back_up(live, format="tar")  # It has nothing to be compared with, and must not pass for good.
+    other = back_up(live, format="tar")  # It raises no alert, but must not count as a good backup.
     alerted, later = back_up(live), back_up(live)
     back_up(live, live.backup.database, schema_only=True)  # The alert does not concern other databases.
     assert later.alarm is None
