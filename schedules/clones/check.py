@@ -170,6 +170,7 @@ def _find_tables(live: Conninfo, patterns: Sequence[str]) -> list[RelationKey]:
         matching = [key for key in tables if pattern.matches(*key)]
         if not matching:
             raise InvalidValue("tables", f"`--table`: {text!r} matches no table in the live database.")
+        pattern.require_unambiguous(matching)
         found.update(matching)
     return sorted(key for key in found if found.isdisjoint(tables[key].ancestors))
 

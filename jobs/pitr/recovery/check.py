@@ -109,10 +109,14 @@ def _tables_at_risk(inside: Session, mode: str, flags: RestoreFlags) -> tuple[st
     if mode != "replace" and not rewrites:
         return ()
     patterns = [NamePattern(text, 1) for text in flags.tables if rewrites]
+    tables = list_tables(inside)
+    if not (flags.schemas or flags.exclude_schemas or flags.exclude_tables):
+        for pattern in patterns:  # The worker would find this out only after the replay.
+            pattern.require_unambiguous(tables)
     return tuple(
         sorted(
             qualified_name(key)
-            for key, table in list_tables(inside).items()
+            for key, table in tables.items()
             if not patterns or any(one.matches(*each) for one in patterns for each in (key, *table.ancestors))
         )
     )

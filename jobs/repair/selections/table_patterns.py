@@ -20,6 +20,7 @@ def match_tables(patterns: Sequence[str], keys: Collection[RelationKey], place: 
         matching = {key for key in keys if pattern.matches(*key)}
         if not matching:
             raise JobFailed(f"No table in {place} matches {pattern.text!r}. {_advice(pattern.text, keys)}")
+        pattern.require_unambiguous(matching)
         found |= matching
     return found
 

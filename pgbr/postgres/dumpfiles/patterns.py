@@ -6,10 +6,11 @@ The syntax is pg_dump's (patternToSQLRegex in src/fe_utils/string_utils.c).
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Iterable, Sequence
 
 from pgbr.postgres.client.errors import InvalidFlags
-from pgbr.util.text import quote_identifier
+from pgbr.util.text import format_names, quote_identifier
 
 PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
 SPECIAL = frozenset("|*+?()[]{}.^$\\")
@@ -92,9 +93,24 @@ class NamePattern:
         self.text = text
         self._name = name
         self._schema = schemas[-1] if schemas else [ANY_STRING]
+        self._is_bare = not schemas and {ANY_CHAR, ANY_STRING}.isdisjoint(name)
 
     def matches(self, schema: str, name: str) -> bool:
         return _glob_matches(self._name, name) and _glob_matches(self._schema, schema)
+
+    def require_unambiguous(self, tables: Iterable[tuple[str, str]]) -> None:
+        """Raise `InvalidFlags` if this is a name without a schema or wildcards that several tables have.
+
+        psql would take the first on the `search_path`, which a dump does not have.
+        """
+        matching = [table for table in tables if self._is_bare and self.matches(*table)]
+        if len(matching) < 2:
+            return
+        matching.sort(key=lambda table: (table[0] != "public", table))
+        schemas = format_names(schema for schema, _ in matching)
+        one, every = shlex.quote(name_pattern(*matching[0])), shlex.quote(f"*.{self.text}")
+        advice = f"Add the schema, as in `--table {one}`, or select all of them with `--table {every}`."
+        raise InvalidFlags([f"The table {self.text} is in several schemas: {schemas}. {advice}"])
 
 
 def _parse_elements(regex: str, text: str) -> list[str]:

@@ -47,8 +47,9 @@ RESTORE_FIELDS: tuple[Field, ...] = (
     Field("exclude_schemas", "patterns", "exclude-schema", "Exclude schemas",
           "Patterns of schemas to exclude.", "what"),
     Field("tables", "patterns", "table", "Include tables",
-          "Patterns of tables, views and sequences, such as public.orders. Each pattern must match. Their "
-          "indexes, constraints, sequences, triggers and comments are included.", "what", dots=1),
+          "Patterns of tables, views and sequences, such as public.orders. Each pattern must match, and a "
+          "name that is in several schemas needs one. Their indexes, constraints, sequences, triggers and "
+          "comments are included.", "what", dots=1),
     Field("exclude_tables", "patterns", "exclude-table", "Exclude tables",
           "Patterns of tables to exclude.", "what", dots=1),
     switch("data_only", "Data only", "Load rows into existing tables, without definitions.", "what"),

@@ -68,7 +68,8 @@ def select_entries(
 ) -> SelectedEntries:
     """Select the entries that match the given psql patterns, or raise `InvalidFlags`.
 
-    Patterns support * and ?. Table patterns also match views and sequences.
+    Patterns support * and ?. Table patterns also match views and sequences. Without `schemas`, a plain table
+    name must be in only one schema.
 
     A table includes its data, defaults, owned sequences, indexes, constraints, triggers, rules, policies,
     statistics objects, comments, privileges, partitions, child tables and chunks. A schema includes
@@ -86,6 +87,10 @@ def select_entries(
     selected = selector.selected(schemas, tables)
     excluded = selector.excluded(exclude_schemas, exclude_tables)
     selected -= excluded
+    if tables and not schemas:
+        remaining = {key for dump_id, key in selector.relations.of.items() if dump_id in selected}
+        for text in tables:
+            NamePattern(text, 1).require_unambiguous(remaining)
     ids = {dump_id for dump_id in selected if not selector.is_dangling(toc.by_id[dump_id], selected)}
     if needed:
         ids |= selector.dependencies(ids, excluded)
