@@ -22,7 +22,7 @@ from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.later_writes import without_wal
 from jobs.repair.engine.model.report import HasConflicts, RepairReport, Sample
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before
+from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before, restored_since
 from jobs.repair.engine.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.enqueue import check_target
 from jobs.repair.key_evidence import KeyEvidence
@@ -117,9 +117,11 @@ class _Run:
     def flags(self) -> RestoreFlags:
         return RestoreFlags.from_dict(self.order.flags)
 
-    def policy(self) -> Policy:
+    def policy(self, lock: TargetLock) -> Policy:
         """Return the order's policy with what the history says now. Call this under the target's lock."""
         earlier = self.control.retry_on_outage(partial(repaired_before, self.row))
+        session = lock.require_target_session()
+        restored = self.control.retry_on_outage(partial(restored_since, self.row, session))
         order = self.order
         named = [
             text for selection in (order.selection, *order.added_selections) for text in selection.tables
@@ -127,7 +129,7 @@ class _Run:
         selector = StoredSelector(order.pending_selections, order.selection.columns)
         return replace(
             order.policy,
-            repaired_before=earlier,
+            repaired_before=restored | earlier,
             named_tables=tuple(named),
             selector=selector if order.pending_selections else None,
             can_adjust=rules.can_adjust(order.source),
@@ -188,7 +190,7 @@ class _Run:
     def preview(self, lock: TargetLock) -> Outcome:
         self.check(lock)
         changes = self._read_changes(lock)
-        report = preview_repair(lock, self.control, changes, self.flags, self.policy())
+        report = preview_repair(lock, self.control, changes, self.flags, self.policy(lock))
         return Outcome(self._result(report, self._keep(changes, report)))
 
     def repair(self, lock: TargetLock) -> Outcome:
@@ -200,7 +202,9 @@ class _Run:
             changes = self._read_changes(lock)
             lock.check()
         try:
-            columns, report = apply_repair(self.job, lock, self.control, changes, self.flags, self.policy())
+            columns, report = apply_repair(
+                self.job, lock, self.control, changes, self.flags, self.policy(lock)
+            )
         except HasConflicts as failure:
             values = failure.values | self._result(failure.report, self._keep(changes, failure.report))
             values["repair"]["stopped_by_conflicts"] = True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from jobs.errors import Conflict, ServiceError
@@ -12,7 +13,7 @@ from jobs.queue.history import without_private_parts
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.repair.engine.operations import journal_report, reverse_changes
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.engine.repeats import refuse_repeat
+from jobs.repair.engine.repeats import refuse_repeat, repaired_before, restored_since
 from jobs.repair.engine.running import refuse_unrecorded
 from jobs.restore.tables import crash_copy
 from jobs.restore.tables import journal as tables_journal
@@ -62,11 +63,16 @@ def switch_rows(
                 "dropped, or the database was replaced. Nothing was changed."
             )
         if journal.is_restored is (action == "undo"):
-            if isinstance(row, RestoreJob) and journal.repair and action == "redo":
-                refuse_unrecorded(lock, refuse_repeat(row))
+            policy = policy or Policy()
+            if isinstance(row, RestoreJob) and journal.repair:
+                others = restored_since(row, lock.require_target_session())
+                if action == "redo":
+                    refuse_unrecorded(lock, refuse_repeat(row))
+                    others |= repaired_before(row)
+                policy = replace(policy, repaired_before=others)
             set_swap_flag(row)
             try:
-                journal = _next_generation(transaction, journal, row, policy or Policy(), control.risks)
+                journal = _next_generation(transaction, journal, row, policy, control.risks)
             except JobFailed as failure:
                 if not transaction.session.closed:
                     clear_swap_flag(row)

@@ -77,7 +77,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         staged.selected_columns = staged.changed
         if staged.is_set:
             combine_changes(session, staged)
-        _refuse_second_time(staged, policy)
+        refuse_second_time(staged, policy)
         remaining_inserts.find_similar(session, staged)
     return chosen
 
@@ -217,7 +217,7 @@ def _mark_adjusted(tables: Sequence[Staged], texts: Sequence[str]) -> None:
             by_table[table].adjusted.append(name)
 
 
-def _refuse_second_time(staged: Staged, policy: Policy) -> None:
+def refuse_second_time(staged: Staged, policy: Policy) -> None:
     """Refuse the changes whose repetition would not show as a conflict."""
     job_id = policy.repaired_before.get(staged.live.name) or policy.repaired_before.get("")
     if job_id is None:
@@ -228,7 +228,8 @@ def _refuse_second_time(staged: Staged, policy: Policy) -> None:
         danger = f"{format_names(counters)} could be adjusted twice"
     else:
         return
+    alternative = "" if staged.fit.hints.is_undo else ", or leave the table out"
     raise JobFailed(
-        f"Job {job_id} has repaired {staged.live.name} for some of the same time, and {danger}. Leave the "
-        f"table out, or first take that job back with `{command('undo')}`."
+        f"Job {job_id} has repaired or restored {staged.live.name} for some of the same time, and {danger}. "
+        f"First take that job back with `{command('undo')}`{alternative}."
     )

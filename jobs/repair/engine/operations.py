@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
 
-from jobs.repair.engine.choices import Chosen, mark_kept, stage_chosen
+from jobs.repair.engine.choices import Chosen, mark_kept, refuse_second_time, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
 from jobs.repair.engine.explaining import advice_facts, outline, stale_views
 from jobs.repair.engine.explaining.cautions import (
@@ -166,6 +166,7 @@ def reverse_changes(
             staged.kept = [staged.fit.renamed.get(name, name) for name in kept_columns]
         for staged in tables:
             require_fit(session, staged)
+            refuse_second_time(staged, policy)
             staged.kept += [new for old, new in staged.fit.renamed.items() if old in policy.keep_columns]
             mark_kept(staged, policy)
             staged.may_overlap |= journal.is_restored  # An Undo returns to the mistake, with its overlaps.

@@ -7,8 +7,8 @@ counter that is adjusted.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
-from datetime import datetime, timedelta
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 from django.db.models import Q, QuerySet
@@ -17,10 +17,16 @@ from django.utils import timezone
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Conflict
 from jobs.models import DeletedRepair, PitrServer, RestoreJob
-from jobs.models.history import PREVIEW, REPAIR
+from jobs.models.history import DRILL, PREVIEW, REPAIR, Status
+from jobs.pitr.recovery.skipped_relations import Table, tables_of
 from jobs.pitr.recovery.times import format_time
 from jobs.repair.engine.model.report import RepairReport
+from jobs.restore.undo_state import restore_options
 from pgbr.invocation import command
+from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.introspect.live_tables import list_tables
+from pgbr.postgres.restore.flags import RestoreFlags
 
 
 class Revert(NamedTuple):
@@ -150,6 +156,45 @@ def repaired_before(row: RestoreJob) -> dict[str, str]:
             tables = RepairReport.from_dict((other.repair or {})["result"]).tables
             found |= {table.name: str(other.id) for table in tables if table.has_changes}
     return found
+
+
+def restored_since(row: RestoreJob, session: Session) -> dict[str, str]:
+    """Return, by table, a restore or recovery that may already have taken back the changes of `row`.
+
+    After a repair has completed, every later restore counts, because it may also cross an Undo or Redo.
+    """
+    start, end = period_of(row)
+    # A period has the effect of a restore inside it among its own changes. Transactions do not.
+    since = row.completed_at or (start if transactions_of(row.repair or {}) else end)
+    restores = RestoreJob.objects.filter(
+        target_name=row.target_name, status=Status.COMPLETED, undone_at=None, completed_at__gt=since
+    )
+    found = {}
+    for other in restores.exclude(mode__in=(REPAIR, PREVIEW, DRILL)).select_related("backup").defer("log"):
+        has_mistake = row.completed_at is None and _source_time(other) >= end
+        if not has_mistake and _has_same_target(row, other):
+            tables = _restored_tables(session, RestoreFlags.from_dict(restore_options(other)))
+            found |= dict.fromkeys(tables, str(other.id))
+    return found
+
+
+def _source_time(restore: RestoreJob) -> datetime:
+    """Return a time whose commits are all in a restore's source."""
+    recovery = restore.recovery or {}
+    if at := recovery.get("at") or recovery.get("last_commit_at"):
+        return datetime.fromisoformat(at)
+    return restore.backup.created_at if restore.backup else datetime.min.replace(tzinfo=UTC)
+
+
+def _restored_tables(session: Session, flags: RestoreFlags) -> Iterator[str]:
+    """Yield the live tables into which, or into whose partitions, a restore may have loaded rows."""
+    if flags.as_table or not flags.restores_rows:
+        return
+    is_selected = tables_of(flags)
+    for key, table in list_tables(session).items():
+        lineage = (key, *table.ancestors)
+        if is_selected is None or any(is_selected(Table(*one, set())) for one in lineage):
+            yield from map(qualified_name, lineage)
 
 
 def _other_repairs(row: RestoreJob) -> list[RestoreJob]:
