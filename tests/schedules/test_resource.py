@@ -31,7 +31,7 @@ def test_every_schedule_setting_survives_a_json_round_trip(
     drills = {"drill_every": 3, "drill_days": 7, "keep_proven": False}
     staging = Database.objects.create(user=user, name="staging", sealed_url=encrypt(f"{URL}_staging"))
     refresh = {"refresh_target": staging, "refresh_sql": "DELETE FROM people;", "refresh_strict": False}
-    refresh["accept"] = ["failed-drill"]
+    refresh["accept"] = ("failed-drill",)
     plan = Plan(**vars(full) | drills | refresh | {"enabled": False, "rerun_failed": 2, "give_way": True})
     default = Plan("", "")
     assert all(getattr(plan, each.name) != getattr(default, each.name) for each in fields(Plan))
