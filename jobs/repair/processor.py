@@ -136,9 +136,6 @@ class _Run:
             first_xid=order.source.ids[0].xid if isinstance(order.source, Transactions) else None,
             read_later=self.later_wal.read if self.later_wal else without_wal,
             includes_trigger_writes=order.source.is_exact,
-            compares_updates=isinstance(order.source, Period)
-            and "updated" in order.selection.kinds
-            and not order.selection.columns,
         )
 
     @contextmanager

@@ -184,9 +184,16 @@ _ROWS = (
     Risk(
         "skipped-triggers",
         Effect.STOPS,
-        "A trigger would have written to a table or a column that the job does not cover, such as a "
-        "total. Triggers do not fire during a repair or a table restore.",
-        "Include what the trigger writes in the same job.",
+        "A total or another value that a trigger or a rule keeps would no longer agree with its rows. These "
+        "do not fire during a repair or a table restore.",
+        "Include both in the same job, or compute the value again afterwards.",
+    ),
+    Risk(
+        "skipped-checks",
+        Effect.STOPS,
+        "A trigger that refuses rows because of other rows, such as a second booking, would not check the "
+        "repaired ones.",
+        "Check that they still obey its rule, because other rows may have changed since.",
     ),
     Risk(
         "last-copies",
@@ -234,8 +241,8 @@ _ROWS = (
     Risk(
         "stale-views",
         Effect.UNFINISHED,
-        "A materialized view was refreshed by the mistake or after it, and still shows the mistake.",
-        "Run REFRESH MATERIALIZED VIEW after the repair.",
+        "A materialized view still shows the mistake, because a trigger keeps it or it was refreshed since.",
+        "Run REFRESH MATERIALIZED VIEW after the job.",
     ),
     Risk(
         "edited-keys",

@@ -15,7 +15,7 @@ from functools import partial
 
 from jobs.repair.engine.choices import Chosen, mark_kept, refuse_second_time, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
-from jobs.repair.engine.explaining import advice_facts, outline, stale_views
+from jobs.repair.engine.explaining import advice_facts, outline, skipped_triggers, stale_views
 from jobs.repair.engine.explaining.cautions import (
     interleaved_cautions,
     migration_risks,
@@ -185,6 +185,7 @@ def reverse_changes(
                 policy = replace(policy, skip_conflicts=False)
             report = _refuse_conflicts(session, tables, report, policy)
             report.warnings.extend(trees.check_results(session, tables, report))
+            report.risks.extend(skipped_triggers.risks(session, tables, report, policy, {}))
             report.risks.extend(plan_risks(session, tables, report, policy))
             _decide(report, risks)
             for staged in tables:
@@ -220,6 +221,7 @@ def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
 
 def _complete(session: Session, tables: Sequence[Staged]) -> None:
     """Find out all that the plan needs and that depends on no live row, so that writers need not wait."""
+    skipped_triggers.find_triggers(session, tables)
     for staged in tables:
         later_columns.find_first_values(session, staged)
         later_columns.fill_defaults(session, staged)
@@ -340,6 +342,7 @@ def _completed(
     """Return the counts with the outline, the risks, the warnings, the notes and the skipped rows."""
     tables_in_order = outline.outline_of(chosen.tables, chosen.links, changes.deleted_soon)
     report = replace(report, outline=tables_in_order, left_out=chosen.left_out, risks=list(changes.risks))
+    report.risks.extend(skipped_triggers.risks(session, chosen.tables, report, policy, changes.left_kinds))
     report.risks.extend(plan_risks(session, chosen.tables, report, policy, changes.xids))
     report.risks.extend(migration_risks(chosen.tables, report, changes))
     report.risks.extend(stale_views.risks(session, chosen.tables, report, policy.first_xid))

@@ -15,7 +15,7 @@ from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreat
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
 from jobs.restore.tables.row_exchange import AffectedTables
-from jobs.restore.tables.trigger_writes import table_restore_risks
+from jobs.restore.tables.trigger_risks import trigger_risks
 from jobs.restore.tables.triggers import check_repack, check_triggers
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
@@ -148,7 +148,7 @@ class _Planner:
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
             *check_repack(self.session, [table.oid for table in anchors]),
             *check_triggers(self.session, _tables_of(live)),
-            *map(Finding.of_risk, table_restore_risks(self.session, _tables_of(live), affected.family)),
+            *map(Finding.of_risk, trigger_risks(self.session, _tables_of(live), affected.family)),
             *findings.recreated_sequences(recreation.entries),
             *findings.locks(affected, journal.linked, self.flags),
             *self._side_effects(affected.family, list(created), journal, recreation),

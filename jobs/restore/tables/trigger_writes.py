@@ -1,90 +1,251 @@
-"""Find the tables that a trigger writes to.
+"""Find what the triggers and rules of a database read and write.
 
-PostgreSQL does not record what a function writes, so this reads its source and that of the functions that it
-calls. It misses a name that is put together at run time, and functions in compiled languages.
+PostgreSQL does not record that, so this reads a function's source and that of the functions that it calls. It
+misses a name that is put together at run time, and functions in compiled languages.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+from functools import cache, partial
+from typing import NamedTuple
 
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
-from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
-from pgbr.postgres.dumpfiles.inventory import qualified_name
-from pgbr.util.text import format_names
+from pgbr.postgres.dumpfiles.inventory import RelationKey, qualified_name
 
 # ruff: noqa: S608  the queries are built from constants
 
-SOURCE = "COALESCE(pg_get_function_sqlbody({0}.oid), {0}.prosrc)"
-# The source of the function of a row of pg_trigger, and of all that it calls.
-SOURCES = f"""(WITH RECURSIVE called (oid) AS (
-        SELECT tgfoid UNION SELECT p.oid FROM called JOIN pg_proc f USING (oid) JOIN pg_proc p
-        ON p.oid >= 16384 AND p.provolatile = 'v'
-        AND strpos(lower({SOURCE.format("f")}), lower(p.proname) || '(') > 0)
-    SELECT string_agg({SOURCE.format("f")}, E'\\n;') FROM called JOIN pg_proc f USING (oid))"""
+ON_INSERT, ON_DELETE, ON_UPDATE = 4, 8, 16  # in pg_trigger.tgtype
+# The root of a partition c, or else c. pg_partition_root() takes no lock.
+ROOT = f"""LATERAL (
+    SELECT r.oid::bigint, {name_bytes("nspname")} AS schema, {name_bytes("r.relname")} AS name
+    FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace
+    WHERE r.oid = COALESCE(pg_partition_root(c.oid), c.oid)) AS root"""
+# Unlike pg_trigger, pg_depend keeps its xmin when a trigger is disabled or enabled.
 TRIGGERS = f"""
-SELECT DISTINCT {name_bytes("tgname")}, {name_bytes(SOURCES)} FROM pg_trigger
-WHERE tgrelid = ANY (%s::oid[]) AND tgenabled IN ('O', 'A') AND (NOT tgisinternal OR tgconstraint = 0)
-"""
-# The application's search_path is unknown, so a name without a schema is looked for beside the table first.
-WRITTEN_TABLES = """
-SELECT DISTINCT ON (schema, name) COALESCE(pg_partition_root(c.oid), c.oid)::bigint
-FROM unnest(%s::text[], %s::text[]) AS written (schema, name)
-JOIN pg_class c ON relname = name AND relkind IN ('r', 'p') AND relpersistence <> 't'
-JOIN pg_namespace n ON n.oid = relnamespace AND schema IN ('', nspname)
-ORDER BY schema, name, nspname <> %s, nspname <> 'public'
-"""
-NAME = r'(?:"[^"]+"|[\w$]+)'
-COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
-TARGET = rf"\s+(?:ONLY\s+)?(?:({NAME})\.)?({NAME})"
-WRITE = re.compile(rf"\b(?:(?:INSERT|MERGE)\s+INTO|UPDATE|DELETE\s+FROM){TARGET}", re.IGNORECASE)
-# A statement that can change existing rows, as one that keeps a total does. A log only gets new ones.
-CHANGE = re.compile(
-    rf"\b(?:MERGE\s+INTO|UPDATE|INSERT\s+INTO(?=[^;]*\bDO\s+UPDATE\b)){TARGET}", re.IGNORECASE
+WITH found (kind, catalog, oid, xmin, name, relid, events, source, arguments, columns) AS (
+    SELECT 'trigger', t.tableoid, t.oid, t.xmin, tgname, tgrelid, tgtype::int, prosrc, tgargs,
+        ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = tgrelid AND attnum = ANY (tgattr))
+    FROM pg_trigger t JOIN pg_proc p ON p.oid = tgfoid
+    WHERE tgparentid = 0 AND NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgname <> 'repack_trigger'
+    UNION ALL SELECT 'rule', tableoid, oid, xmin, rulename, ev_class,
+        CASE ev_type WHEN '2' THEN {ON_UPDATE} WHEN '3' THEN {ON_INSERT} ELSE {ON_DELETE} END,
+        substring(pg_get_ruledef(oid) FROM ' TO .*'), '', '{{}}'
+    FROM pg_rewrite WHERE ev_type <> '1' AND ev_enabled IN ('O', 'A') AND oid >= 16384
 )
+SELECT root.*, {name_bytes("f.source")}, f.arguments, f.kind, {name_bytes("f.name")}, f.events, f.columns,
+    (SELECT min(age(d.xmin)) FROM pg_depend d WHERE (classid, objid) = (f.catalog, f.oid)), age(f.xmin)
+FROM found f JOIN pg_class c ON c.oid = f.relid AND relkind IN ('r', 'p'), {ROOT} ORDER BY f.name
+"""
+FUNCTIONS = f"""
+SELECT DISTINCT {name_bytes("proname")}, {name_bytes("COALESCE(pg_get_function_sqlbody(p.oid), prosrc)")}
+FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal') AND {name_bytes("proname")} = ANY (%s)
+"""
+# The tables and materialized views with these names. A view stands for those that it reads.
+RELATIONS = f"""
+WITH RECURSIVE named (schema, name, oid, kind) AS (
+    SELECT nspname, relname, c.oid, relkind FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE {name_bytes("relname")} = ANY (%s) AND relpersistence <> 't' AND c.oid >= 16384
+    UNION SELECT schema, name, c.oid, relkind FROM named
+    JOIN pg_rewrite w ON kind = 'v' AND ev_class = named.oid
+    JOIN pg_depend ON (classid, objid, refclassid) = (w.tableoid, w.oid, 'pg_class'::regclass)
+    JOIN pg_class c ON c.oid = refobjid
+)
+SELECT {name_bytes("c.schema")}, {name_bytes("c.name")}, root.* FROM named c, {ROOT}
+WHERE c.kind IN ('r', 'p', 'm')
+"""
+
+NAME = r'(?:"[^"]+"|[\w$]+)'
+TARGET = rf"\s+(?:ONLY\s+)?(?:(?P<schema>{NAME})\.)?(?P<name>{NAME})"
+_pattern = partial(re.compile, flags=re.IGNORECASE | re.DOTALL)
+COMMENT = _pattern(r"--[^\n]*|/\*.*?\*/")
+CALL = _pattern(rf"({NAME})\s*\(")
+WRITE = _pattern(rf"\b(?:(?:INSERT|MERGE)\s+INTO|UPDATE|DELETE\s+FROM){TARGET}(?=(?P<rest>[^;]*))")
+REFRESH = _pattern(rf"\bREFRESH\s+MATERIALIZED\s+VIEW(?:\s+CONCURRENTLY)?{TARGET}")
+READ = _pattern(rf"\b(?:FROM|JOIN){TARGET}")
+REFUSAL = _pattern(r"\bRAISE\b(?!\s+(?:DEBUG|LOG|INFO|NOTICE|WARNING)\b)|\bASSERT\b")
+SET_CLAUSE = _pattern(r"\bSET\b(.*)")
+# Setting a column to the current time keeps no total.
+SET_COLUMNS = _pattern(rf"(?:^|,)\s*({NAME}|\([^()]*\))\s*=(?!\s*(?:now\s*\(|\w+_timestamp\b))")
+ASSIGNMENT = _pattern(rf"(?:;|\b(?:BEGIN|THEN|ELSE|LOOP))\s*NEW\.({NAME})\s*:?=|\bINTO\s+NEW\.({NAME})")
 
 
-def clean_source(source: bytes) -> str:
-    """Return the value of `SOURCES` as text without comments."""
-    return COMMENT.sub(" ", decode_name(source))
+class Relation(NamedTuple):
+    """A table or a materialized view. A partition counts as its root."""
+
+    oid: int
+    key: RelationKey
+
+    @property
+    def name(self) -> str:
+        return qualified_name(self.key)
 
 
-def written_tables(session: Session, source: str, schema: str, how: re.Pattern[str] = WRITE) -> list[Table]:
-    """Return the tables that a trigger in `schema` writes to. A partition counts as its root."""
-    written = how.findall(source)
-    if not written:
+class _Use(Enum):
+    WRITES_ROWS = auto()
+    KEEPS_TOTALS = auto()
+    REFRESHES = auto()
+    CHECKS = auto()
+
+
+class _Mention(NamedTuple):
+    """A relation as the code names it. `schema` may be empty."""
+
+    use: _Use
+    schema: str
+    name: str
+    columns: frozenset[str] = frozenset()
+
+
+class _Code(NamedTuple):
+    words: frozenset[str]
+    derived: frozenset[str]
+    mentions: list[_Mention]
+
+
+@dataclass
+class Trigger:
+    """An enabled trigger or rule. `columns` are those of UPDATE OF, and `words` all names in its code.
+
+    `age` is that of the transaction that created it, and `state_age` of the last one that enabled it. It
+    sets the `derived` columns of its own row, and the `totals` columns of existing rows in some tables. It
+    inserts or deletes rows in `logs`, refreshes `views`, and may refuse a row after reading `checked` tables.
+    """
+
+    table: Relation
+    kind: str
+    name: str
+    events: int
+    columns: list[str]
+    age: int
+    state_age: int
+    words: frozenset[str]
+    derived: frozenset[str]
+    totals: dict[Relation, set[str]]
+    logs: list[Relation]
+    views: list[Relation]
+    checked: list[Relation]
+
+    def __str__(self) -> str:
+        return f"The {self.kind} {self.name} of {self.table.name}"
+
+
+def read_triggers(session: Session) -> list[Trigger]:
+    """Return the enabled triggers and rules of all tables."""
+    rows = session.execute(TRIGGERS).fetchall()
+    if not rows:
         return []
-    schemas = [unquoted(schema) for schema, _ in written]
-    names = [unquoted(name) for _, name in written]
-    rows = session.execute(WRITTEN_TABLES, [schemas, names, schema])
-    return queries.tables_by_oid(session, [oid for (oid,) in rows])
+    functions = _read_functions(session, {decode_name(row[3]) for row in rows})
+    read_code = cache(partial(_read_code, functions))  # With a schema per tenant, many have the same code.
+    codes = [read_code(decode_name(row[3]), decode_name(row[4])) for row in rows]
+    relations = _find_relations(session, {one.name for code in codes for one in code.mentions})
+    triggers = []
+    for (oid, schema, table, _, _, kind, name, *facts), code in zip(rows, codes, strict=True):
+        used: dict[_Use, dict[Relation, set[str]]] = {use: defaultdict(set) for use in _Use}
+        for mention in code.mentions:
+            for relation in _resolve(mention, decode_name(schema), relations[mention.name]):
+                used[mention.use][relation] |= mention.columns
+        events, columns, age, state_age = facts
+        trigger = Trigger(
+            Relation(oid, (decode_name(schema), decode_name(table))),
+            kind,
+            decode_name(name),
+            events,
+            columns,
+            age,
+            state_age,
+            code.words,
+            code.derived,
+            totals=dict(used[_Use.KEEPS_TOTALS]),
+            logs=list(used[_Use.WRITES_ROWS]),
+            views=list(used[_Use.REFRESHES]),
+            checked=list(used[_Use.CHECKS]),
+        )
+        triggers.append(trigger)
+    return triggers
 
 
-def unquoted(name: str) -> str:
+def _read_functions(session: Session, sources: Collection[str]) -> dict[str, str]:
+    """Return the code of the functions that these sources call, directly or not, by name."""
+    functions: dict[str, str] = {}
+    while called := _calls(";".join([*sources, *functions.values()])) - functions.keys():
+        functions |= dict.fromkeys(called, "")
+        for name, source in session.execute(FUNCTIONS, [_encoded(called)]):
+            functions[decode_name(name)] += f";{COMMENT.sub(' ', decode_name(source))}"
+    return functions
+
+
+def _calls(code: str) -> set[str]:
+    return {_unquoted(name) for name in CALL.findall(code)}
+
+
+def _encoded(names: Iterable[str]) -> list[bytes]:
+    return [name.encode(errors="replace") for name in names]
+
+
+def _read_code(functions: Mapping[str, str], source: str, argument_text: str) -> _Code:
+    arguments = argument_text.split("\0")[:-1]
+    code = _with_called_functions(COMMENT.sub(" ", source), functions)
+    derived = {_unquoted(first or second) for first, second in ASSIGNMENT.findall(code)}
+    if source.startswith("tsvector_update_trigger"):
+        derived.add(arguments[0])
+    mentions = list(_mentions(code))
+    for argument in arguments:  # A shared function often gets its table's name, for format().
+        mentions += _mentions(re.sub(r"%[Is]\b", argument.replace("\\", ""), code))
+    return _Code(frozenset([*_names(code), *arguments]), frozenset(derived), mentions)
+
+
+def _with_called_functions(code: str, functions: Mapping[str, str]) -> str:
+    seen: set[str] = set()
+    while called := _calls(code) - seen:
+        seen |= called
+        code += "".join(functions.get(name, "") for name in sorted(called))
+    return code
+
+
+def _mentions(code: str) -> Iterator[_Mention]:
+    for found in WRITE.finditer(code):
+        if clause := SET_CLAUSE.search(found["rest"]):
+            if columns := _names(" ".join(SET_COLUMNS.findall(clause[1]))):
+                yield _mention(_Use.KEEPS_TOTALS, found, columns)
+        else:
+            yield _mention(_Use.WRITES_ROWS, found)
+    for found in REFRESH.finditer(code):
+        yield _mention(_Use.REFRESHES, found)
+    if REFUSAL.search(code):
+        for found in READ.finditer(code):
+            yield _mention(_Use.CHECKS, found)
+
+
+def _mention(use: _Use, found: re.Match[str], columns: Iterable[str] = ()) -> _Mention:
+    return _Mention(use, _unquoted(found["schema"] or ""), _unquoted(found["name"]), frozenset(columns))
+
+
+def _names(code: str) -> list[str]:
+    return [_unquoted(name) for name in re.findall(NAME, code)]
+
+
+def _unquoted(name: str) -> str:
     return name[1:-1] if name.startswith('"') else name.lower()
 
 
-def table_restore_risks(
-    session: Session, replaced: Sequence[Table], family: Sequence[Table]
-) -> Iterator[FoundRisk]:
-    """Yield a risk if triggers of the `replaced` tables keep rows of other tables up to date.
+def _find_relations(session: Session, names: Iterable[str]) -> dict[str, dict[str, list[Relation]]]:
+    """Return what each name stands for in each schema."""
+    found: dict[str, dict[str, list[Relation]]] = defaultdict(lambda: defaultdict(list))
+    for schema, name, oid, root_schema, root_name in session.execute(RELATIONS, [_encoded(names)]):
+        root = Relation(oid, (decode_name(root_schema), decode_name(root_name)))
+        found[decode_name(name)][decode_name(schema)].append(root)
+    return found
 
-    `family` has those tables with their partitions and ancestors.
-    """
-    sentences, names = [], set()
-    for table in replaced:
-        oids = [one.oid for one in queries.with_partitions(session, [table])]
-        for trigger, source in session.execute(TRIGGERS, [oids]).fetchall():
-            changed = written_tables(session, clean_source(source), table.schema, CHANGE)
-            if missed := [qualified_name(one.key) for one in changed if one not in family]:
-                names.update(missed)
-                sentences.append(
-                    f"The trigger {decode_name(trigger)} of {qualified_name(table.key)} does not fire for "
-                    f"restored rows. It updates {format_names(missed)}, which this restore does not cover."
-                )
-    if sentences:
-        remedy = "Select those tables too (`--table PATTERN`), unless they already match the backup."
-        yield FoundRisk("skipped-triggers", " ".join(sentences), sorted(names), remedy=remedy)
+
+def _resolve(mention: _Mention, own_schema: str, by_schema: Mapping[str, list[Relation]]) -> list[Relation]:
+    """The application's search_path is unknown, so look beside the trigger's table first."""
+    for schema in [mention.schema] if mention.schema else [own_schema, "public", *by_schema]:
+        if schema in by_schema:
+            return by_schema[schema]
+    return []

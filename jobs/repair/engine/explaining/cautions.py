@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 
-from jobs.repair.engine.explaining import skipped_triggers
 from jobs.repair.engine.keys import reused_keys
 from jobs.repair.engine.model.changes import Changes, describe_reasons
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES, tree_among
@@ -59,7 +58,6 @@ def plan_risks(
     xids: Sequence[int] = (),
 ) -> Iterator[FoundRisk]:
     """Yield the risks that the finished plans of a repair share with those of an Undo or Redo."""
-    yield from skipped_triggers.risks(session, tables, report, policy)
     for staged, counts in zip(tables, report.tables, strict=True):
         yield from edited_keys.risks(session, staged, counts, policy.first_xid)
         if counts.inserted:

@@ -156,7 +156,8 @@ class Changes:
     known. Each job finds it again, so it is not loaded. `commit_times` are those of reverted transactions, in
     ISO format. `deleted_soon` counts, by a table's OID, the updated rows that a nearby transaction then
     deleted. `xids` are the IDs of the reverted transactions and their subtransactions, and `has_ddl` says
-    that they changed definitions. `unchecked` describes the harms that pgbr could not check for.
+    that they changed definitions. `unchecked` describes the harms that pgbr could not check for. For each
+    table of a period, `left_kinds` has the kinds of which its selection has left some changes out.
     """
 
     folder: Path
@@ -182,6 +183,7 @@ class Changes:
     has_ddl: bool = False
     risks: list[FoundRisk] = field(default_factory=list)
     unchecked: list[str] = field(default_factory=list)
+    left_kinds: dict[str, list[str]] = field(default_factory=dict)
 
     @property
     def is_set(self) -> bool:
@@ -220,6 +222,7 @@ class Changes:
             has_ddl=values.get("has_ddl", False),
             risks=[FoundRisk.from_dict(one) for one in values.get("risks", [])],
             unchecked=values.get("unchecked", []),
+            left_kinds=values.get("left_kinds", {}),
         )
 
 

@@ -92,8 +92,7 @@ class Policy:
     reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the
     selections that the source has not, and `can_adjust` says that the source shows a counter's difference.
     `first_xid` is the first of the reverted transactions, if the source has any, and `read_later` reads the
-    WAL after them. The source `includes_trigger_writes` if it has whole transactions, and `compares_updates`
-    if it has all updates of the selected tables.
+    WAL after them. The source `includes_trigger_writes` if it has whole transactions.
     """
 
     skip_conflicts: bool = False
@@ -114,7 +113,6 @@ class Policy:
     first_xid: int | None = None
     read_later: LaterReader = without_wal
     includes_trigger_writes: bool = True
-    compares_updates: bool = False
 
     @classmethod
     def from_dict(cls, values: Mapping[str, Any]) -> Policy:

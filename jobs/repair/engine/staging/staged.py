@@ -13,6 +13,7 @@ from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.engine.staging.fit import Fit
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
 from jobs.repair.engine.tables.column_types import is_number
+from jobs.restore.tables.trigger_writes import Trigger
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 
@@ -73,6 +74,7 @@ class Staged:
     - `first_values` has SQL for the values that a later column has until it is edited, if those are known.
     - `unknown_columns` get their values only from the INSERT, as from nextval().
     - It `has_repeated_keys` if its rows are older than the key, and some of them share one.
+    - `triggers` are its own and those that update it. Its own compute values from the `trigger_inputs`.
     - `evidence` sets `later` and the numbers of the `reinserted` rows. `last_copies` creates `doubled`.
     """
 
@@ -108,6 +110,8 @@ class Staged:
     has_repeated_keys: bool = False
     later: LaterWrites = field(default_factory=LaterWrites)
     reinserted: list[int] = field(default_factory=list)
+    triggers: list[Trigger] = field(default_factory=list)
+    trigger_inputs: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         """Name the temporary tables."""

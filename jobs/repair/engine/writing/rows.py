@@ -194,6 +194,7 @@ class _Writer:
         self.before, self.after = map(quoted, self.undo_keys)
         self.skipped_keys: list[tuple[str, str]] = []
         wanted = {*staged.live.key, *staged.changed, *(column.name for column in staged.changes.dropped)}
+        wanted |= staged.trigger_inputs  # An Undo must see whether these have changed.
         has_generated_key = any(one.generated and one.name in wanted for one in staged.columns)
         has_stored_key = bool(staged.live.key) and not has_generated_key
         self.whole_rows = bool(counts.inserted or counts.deleted) or not has_stored_key

@@ -10,6 +10,7 @@ from pathlib import Path
 from jobs.repair.engine.keys import reissued_keys
 from jobs.repair.engine.keys.reused_keys import can_be_reused, doubts
 from jobs.repair.engine.model.changes import Changes, rows_file
+from jobs.repair.engine.model.report import KINDS
 from jobs.repair.engine.planning import remaining_inserts
 from jobs.repair.engine.staging.staged import has_rows
 from jobs.repair.engine.tables import live_table
@@ -97,11 +98,17 @@ def compare_period(
         table = difference.table
         reverted = plan.reverted[table.live.table.oid]
         with without_values(f"Comparing {table.live.name}"):
+            all_changes = difference.count()
             difference.narrow(by_old.name(table), inserted.name(table), reverted)
             if repair.new_narrowings:
                 difference.keep_rows_in(by_value.name(table))
             other_kinds += difference.keep_kinds(kinds)
-            if difference.count()["deleted"]:
+            selected = difference.count()
+            left_kinds = {kind for kind in KINDS if selected[kind] < all_changes[kind]}
+            if selected["updated"] and repair.selection.columns:
+                left_kinds.add("updated")
+            changes.left_kinds[table.live.name] = sorted(left_kinds)
+            if selected["deleted"]:
                 add_referring(
                     session, table.live, repair, changes, needs_keys=False, has_updates="updated" in kinds
                 )

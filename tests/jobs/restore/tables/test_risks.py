@@ -25,6 +25,9 @@ def test_restore_stops_if_a_trigger_keeps_a_total_in_another_table(make_live):
     said = live.enqueue("--table=orders", "--yes")
     assert (said.code, "public.customers" in said.err, "public.log" in said.err) == (2, True, False)
 
+    said = live.enqueue("--table=customers", "--yes")
+    assert (said.code, "public.orders" in said.err) == (2, True)
+
     live.restore("--table=orders", "--accept=skipped-triggers")
     assert live.ask(SUMS) == [20, 30]
     assert live.restore("--table=orders", "--table=customers").found_risks == []
