@@ -6,11 +6,13 @@ from collections.abc import Iterator, Sequence
 
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
-from jobs.restore.tables.trigger_writes import read_triggers
+from jobs.restore.tables.trigger_writes import Trigger, read_triggers
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
 
+NOT_COVERED = "{} keeps its rows consistent with {}, but does not fire for restored rows."
+TAKEN_BACK = "{} updates {}. The restore would take those updates back, but not the rows that caused them."
 SELECT_TOO = "Select those tables too (`--table PATTERN`), unless they already match the backup."
 
 
@@ -29,22 +31,23 @@ def trigger_risks(
     for trigger in read_triggers(session):
         if trigger.table.oid in changed:
             views.update(view.name for view in trigger.views)
-            tied = [*trigger.totals, *trigger.checked]
-            if names := {table.name for table in tied if table.oid not in restored}:
-                missed.update(names)
-                sentences.append(
-                    f"{trigger} does not fire for restored rows. It keeps them consistent with "
-                    f"{format_names(names)}, which this restore does not cover."
-                )
-        elif trigger.table.oid not in restored:
-            if names := {table.name for table in trigger.totals if table.oid in changed}:
-                missed.add(trigger.table.name)
-                sentences.append(
-                    f"{trigger} updates {format_names(names)}. The restore would take those updates back, "
-                    "but not the rows that caused them."
-                )
+        for name, sentence in _ties(trigger, changed, restored):
+            missed.add(name)
+            sentences.append(sentence)
     if sentences:
         yield FoundRisk("skipped-triggers", " ".join(sentences), sorted(missed), remedy=SELECT_TOO)
     if views:
         message = f"Triggers refresh {format_names(views)}, but do not fire for restored rows."
         yield FoundRisk("stale-views", message, sorted(views))
+
+
+def _ties(trigger: Trigger, changed: set[int], restored: set[int]) -> Iterator[tuple[str, str]]:
+    """Yield the name of each other table that would no longer agree with a changed one, and the reason."""
+    if trigger.table.oid in changed:
+        for table in dict.fromkeys([*trigger.totals, *trigger.checked]):
+            if table.oid not in restored:
+                yield table.name, NOT_COVERED.format(trigger, table.name)
+    elif trigger.table.oid not in restored:
+        for table in trigger.totals:
+            if table.oid in changed:
+                yield trigger.table.name, TAKEN_BACK.format(trigger, table.name)
