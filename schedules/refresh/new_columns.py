@@ -28,6 +28,19 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON
 WHERE relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped AND attinhcount = 0
     AND nspname !~ '^(pg_|information_schema$|_timescaledb_)'
 GROUP BY nspname, relname
+UNION ALL SELECT 'pg_catalog.pg_largeobject', '{data}' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
+"""
+# Each partition or inheriting table that stores rows, with the names of its ancestors and its own.
+CHILDREN = """
+WITH RECURSIVE lines (oid, root, names) AS (
+    SELECT oid, oid, ARRAY[quote_ident(relname)] FROM pg_class
+    WHERE relhassubclass AND oid NOT IN (SELECT inhrelid FROM pg_inherits)
+    UNION ALL SELECT c.oid, root, names || quote_ident(relname)
+    FROM lines JOIN pg_inherits ON inhparent = lines.oid JOIN pg_class c ON c.oid = inhrelid
+)
+SELECT root, format('%I.%I', nspname, relname), names
+FROM lines JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace
+WHERE c.oid <> root AND relkind = 'r' AND nspname !~ '^_timescaledb_'
 """
 
 
@@ -74,9 +87,21 @@ class ColumnRecord:
         return named
 
 
-def read_columns(loader: ArchiveLoader, database: str) -> Columns:
+def read_columns(loader: ArchiveLoader, database: str, sql: str) -> Columns:
+    """Return the columns to review, and each partition that `sql` misses although it names others."""
     with cancellable_session(loader.lock, database, loader.control) as session:
-        return dict(session.execute(COLUMNS).fetchall())
+        columns = dict(session.execute(COLUMNS).fetchall())
+        children = session.execute(CHILDREN).fetchall()
+    scrubbed_roots, missed = set(), []
+    for root, table, names in children:
+        if any(_parts_about(sql, name) for name in names):
+            scrubbed_roots.add(root)
+        else:
+            missed.append((root, table))
+    for root, table in missed:
+        if root in scrubbed_roots:
+            columns.setdefault(table, ["*"])
+    return columns
 
 
 def union(first: Columns, second: Columns) -> Columns:

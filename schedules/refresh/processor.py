@@ -189,7 +189,8 @@ def scrub_and_record(prepared: PreparedRestore, job: Job, schedule: Schedule, na
     loader, scrub = prepared.loader, prepared.destination_spec.scrub
     assert scrub is not None  # noqa: S101  # Every refresh has this step.
     save_history(job, loader.control, scrubbed_oid=loader.lock.database_oid(name), scrubbed_at=None)
-    loaded = read_columns(loader, name)
+    columns_of = partial(read_columns, loader, sql=schedule.refresh_sql)
+    loaded = columns_of(name)
     record = _last_record(loader, schedule, loaded)
     if record and schedule.refresh_sql:  # If the SQL of a first refresh fails, later columns are still new.
         _save_record(loader, schedule, record)
@@ -199,8 +200,8 @@ def scrub_and_record(prepared: PreparedRestore, job: Job, schedule: Schedule, na
     if not schedule.refresh_sql:
         return
     if record is None:
-        dropped_by_sql = difference(loaded, read_columns(loader, name))
-        known = union(read_columns(loader, loader.lock.name), dropped_by_sql)
+        dropped_by_sql = difference(loaded, columns_of(name))
+        known = union(columns_of(loader.lock.name), dropped_by_sql)
         record = ColumnRecord(schedule.refresh_sql, known)
     record = record.updated(schedule.refresh_sql, loaded)
     _save_record(loader, schedule, record)

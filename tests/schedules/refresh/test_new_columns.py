@@ -82,3 +82,26 @@ def test_a_statement_that_only_reads_a_table_accepts_nothing_in_it(site: Site) -
     site.edit(refresh_sql=f"{SCRUB}UPDATE crm.notes SET body = 'phone' WHERE {reads}")
 
     assert 'saved: table crm."New leads" and column public.people.phone.' in str(site.refresh().error)
+
+
+def test_new_partition_is_named_if_the_sql_scrubs_the_others_one_by_one(site: Site) -> None:
+    ((sibling,),) = site.sql("SELECT min(relid::text) FROM pg_partition_tree('visits') WHERE isleaf", "shop")
+    script = SCRUB.replace("visits", sibling)
+    site.edit(refresh_sql=script)
+    completed(site.refresh())
+    site.sql(PARTITION, "shop")
+    assert "saved: table public.visits_next." in str(site.refresh().error)
+
+    site.edit(refresh_sql=f"{script}TRUNCATE visits_next")
+    completed(site.refresh())
+
+
+def test_first_large_objects_are_new(site: Site) -> None:
+    site.sql("SELECT lo_unlink(4711)", "shop")
+    try:
+        completed(site.refresh())
+    finally:
+        site.sql("SELECT lo_from_bytea(4711, 'picture')", "shop")
+    assert "saved: table pg_catalog.pg_largeobject." in str(site.refresh().error)
+    site.edit(refresh_sql=f"{SCRUB}-- pg_largeobject has only product images.")
+    completed(site.refresh())
