@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables.sequences import positions_in
 from jobs.restore.target_server.sequences import Sequences, compare_sequences, read_sequences
-from pgbr.postgres.client.connection.session import Session
+from jobs.risks.found import FoundRisk
+from pgbr.postgres.client.connection.session import Session, read_rows
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -18,6 +20,11 @@ from pgbr.util.text import format_names, pluralize
 
 Positions = Mapping[RelationKey, tuple[int, bool]]  # the arguments of setval()
 
+WATCH_SECONDS = 1.0
+APPLICATIONS = """
+SELECT FROM pg_stat_activity
+WHERE datname = current_database() AND usesysid IS NOT NULL AND NOT starts_with(application_name, 'pgbr')
+"""
 HARM = "Links, tokens and other systems that hold such an ID will then refer to another row."
 NOTHING_TO_ADVANCE = Finding(
     "warn",
@@ -47,6 +54,9 @@ def check_sequences(
         yield Finding("warn", "The sequences could not be compared with the source", str(error))
         return
     advances = flags.for_new_job(mode).advance_sequences
+    if advances and mode == "existing":
+        loaded = {key: state for key, state in live.items() if positions is None or key in positions}
+        yield from _check_idle(inside, loaded)
     if positions is None or not flags.restores_everything:
         verb = "may"
         names = [qualified_name(key) for key, state in live.items() if state.is_called or not state.readable]
@@ -69,6 +79,19 @@ def check_sequences(
             f"This concerns {format_names(names)}. {HARM}",
             "To prevent this, use `--advance-sequences`, which leaves gaps in the numbers.",
         )
+
+
+def _check_idle(inside: Session, earlier: Sequences) -> Iterator[Finding]:
+    """Stop if an application is drawing IDs, because only a swap can hold it back meanwhile."""
+    deadline = time.monotonic() + WATCH_SECONDS
+    while earlier and time.monotonic() < deadline and read_rows(inside, APPLICATIONS):
+        time.sleep(WATCH_SECONDS / 10)
+        later = read_sequences(inside)
+        if moved := [qualified_name(key) for key, state in earlier.items() if later.get(key) != state]:
+            message = f"An application is drawing IDs from {format_names(moved)}, and would get some twice."
+            remedy = "Stop it until the restore has ended, or use `--mode replace`."
+            yield Finding.of_risk(FoundRisk("ids-reissued", message, moved, remedy=remedy))
+            return
 
 
 def _at_positions(live: Sequences, positions: Positions) -> Sequences:

@@ -112,6 +112,7 @@ def read_sequences(session: Session) -> Sequences:
 def compare_sequences(live: Sequences, incoming: Sequences) -> Difference:
     """Compare the sequences that have the same name and direction. All others are unmatched."""
     difference = Difference()
+    live = _in_earlier_schemas(live, incoming)
     for key in sorted(live.keys() | incoming.keys()):
         name = qualified_name(key)
         old = live.get(key)
@@ -135,6 +136,18 @@ def compare_sequences(live: Sequences, incoming: Sequences) -> Difference:
             else:
                 difference.moves.append((new.oid, old.value, old.is_called))
     return difference
+
+
+def _in_earlier_schemas(live: Sequences, incoming: Sequences) -> Sequences:
+    """Return the live sequences, with the incoming key for each that has only moved to another schema."""
+    unmatched = defaultdict(list)
+    for key in sorted(live.keys() ^ incoming.keys(), key=lambda key: key in incoming):
+        unmatched[key[1]].append(key)
+    moved = dict(live)
+    for first, *others in unmatched.values():
+        if first in live and len(others) == 1 and others[0] in incoming:
+            moved[others[0]] = moved.pop(first)
+    return moved
 
 
 def advance_sequences(session: Session, difference: Difference) -> None:

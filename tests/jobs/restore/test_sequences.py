@@ -31,6 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ADVANCE, GO_BACK = "--advance-sequences", "--no-advance-sequences"
 USERS = "CREATE TABLE users (id serial PRIMARY KEY); INSERT INTO users SELECT FROM generate_series(1, 966);"
 LATER = "INSERT INTO users SELECT FROM generate_series(967, 988);"
+MOVED = "CREATE SCHEMA billing; GRANT USAGE ON SCHEMA billing TO PUBLIC; ALTER TABLE users SET SCHEMA billing"
 SIGN_UP = "INSERT INTO users DEFAULT VALUES RETURNING id"
 
 
@@ -238,6 +239,19 @@ def test_load_into_the_existing_database_advances_its_sequences(cli, options, is
     assert "sequence" not in findings_text(cli.check(source, target, "--mode=existing", *options), "warn")
     assert "sequence" not in " ".join(cli.succeeds(source, target, "--mode=existing", *options))
     assert ask(target, "SELECT max(id) FROM users") == 966
+    assert ask(target) == 989
+
+
+def test_clean_restore_stops_while_an_application_draws_ids(cli):
+    target, backup = prepare(cli)
+    with writers(target):
+        checked = cli.check(backup, target, "--mode=existing", "--clean")
+    assert "--accept ids-reissued" in str(checked)
+
+
+def test_sequence_that_has_moved_to_another_schema_is_advanced(cli):
+    target, backup = prepare(cli, after=MOVED)
+    cli.succeeds(backup, target, "--mode=replace")
     assert ask(target) == 989
 
 
