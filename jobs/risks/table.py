@@ -83,7 +83,8 @@ _ROWS = (
     Risk(
         "moved-rows",
         Effect.STOPS,
-        "Restoring a partition would double the rows that have moved to another partition since.",
+        "Restoring a partition would double the rows that have moved to another partition since, or an Undo "
+        "would put the rows of a detached partition into another.",
         "Restore the whole partitioned table, or bring back only the missing rows with a repair.",
     ),
     Risk(

@@ -81,7 +81,8 @@ class Journal:
     `reset_privileges` is true if the steps grant the privileges of what they create. `monetary` is the
     lc_monetary of the steps and of the undo tables' text, or "" for the session's own. `exclusions` keep
     created tables out of publications. `definitions` are those that the created relations got (see
-    `later_definitions`), or a repair's columns. Journals of 1.5.0 and earlier have none.
+    `later_definitions`), or a repair's columns. `filled` are the tables and partitions from which the last
+    switch saved rows. Journals of 1.5.0 and earlier have neither.
 
     The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.engine`).
     """
@@ -101,6 +102,7 @@ class Journal:
     repair: dict[str, Any] | None = None
     exclusions: list[Exclusion] = field(default_factory=list)
     definitions: dict[str, str] | None = None
+    filled: list[RelationKey] = field(default_factory=list)
 
     @property
     def is_restored(self) -> bool:
@@ -236,6 +238,7 @@ def _parse_journal(state: dict[str, Any]) -> Journal:
         repair=state.get("repair"),
         exclusions=[Exclusion(name, _parse_key(key)) for name, key in state.get("exclusions", [])],
         definitions=state.get("definitions"),
+        filled=_parse_keys(state.get("filled", [])),
     )
 
 

@@ -13,7 +13,7 @@ from jobs.restore.tables import queries
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.dumpfiles.inventory import RelationKey, qualified_name
 from pgbr.util.text import format_names, pluralize
 
 # A partition's root, and the columns of its primary key that no move changes, if one of them is generated.
@@ -61,3 +61,14 @@ def doubled_row_risks(
             "in another partition now."
         )
         yield FoundRisk("moved-rows", message, sorted(doubled), total)
+
+
+def lost_partition_risks(filled: Sequence[RelationKey], tables: Sequence[LiveTable]) -> Iterator[FoundRisk]:
+    """Yield a risk if an Undo or Redo has rows from partitions that the live `tables` no longer have."""
+    leaves = {leaf.key for live in tables for leaf in live.leaves}
+    if lost := [qualified_name(key) for key in filled if key not in leaves]:
+        message = (
+            f"The rows that were kept from {format_names(lost)} would go to another partition, because that "
+            "one was detached, dropped or renamed since."
+        )
+        yield FoundRisk("moved-rows", message, lost, remedy="Attach the partition again under its old name.")

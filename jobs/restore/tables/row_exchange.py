@@ -22,7 +22,7 @@ from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.later_definitions import lost_definition_risks, read_definitions
 from jobs.restore.tables.move_rows import LiveTable
-from jobs.restore.tables.moved_rows import doubled_row_risks
+from jobs.restore.tables.moved_rows import doubled_row_risks, lost_partition_risks
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.reused_keys import reused_key_risks
 from jobs.restore.tables.transaction import LockTimeout, Transaction
@@ -90,6 +90,7 @@ SELECT format('ALTER TABLE ONLY %%s DISABLE RULE %%I', ev_class::regclass, rulen
 FROM pg_rewrite WHERE ev_class = ANY (%(oids)s::oid[]) AND ev_enabled <> 'D'
 """
 
+LOCK_ATTEMPTS = 5
 ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.UndefinedFunction)
 
 
@@ -153,6 +154,22 @@ def switch(transaction: Transaction, journal: Journal, risks: RiskLog) -> Switch
     return _Switch(transaction, journal).run(risks)
 
 
+def _lock_tables(session: Session, tables: list[Table]) -> None:
+    """After a deadlock, release all locks and start with the table that the application locks first."""
+    for _ in range(LOCK_ATTEMPTS):
+        try:
+            with session.transaction():
+                for table in tables:
+                    session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
+        except errors.DeadlockDetected:
+            tables = [table, *(other for other in tables if other != table)]
+        except errors.LockNotAvailable:
+            break
+        else:
+            return
+    raise LockTimeout(f"Another session holds a lock on {qualified_name(table.key)}.")
+
+
 class _Switch:
     def __init__(self, transaction: Transaction, journal: Journal) -> None:
         self.transaction, self.session = transaction, transaction.session
@@ -187,6 +204,7 @@ class _Switch:
                 self._create(self.old.after_rows)
             exchanged = self._with_previous_rows()
             risks.add(*doubled_row_risks(self.session, exchanged))
+            risks.add(*lost_partition_risks(self.old.filled, [live for live, _ in exchanged]))
             risks.add(*reused_key_risks(self.session, exchanged, self.old.sequences))
         risks.decide()
         if self.restoring and self.new.created:
@@ -212,11 +230,7 @@ class _Switch:
         oids = [table.oid for table in tables]
         # pg_repack holds a lock, and the application would queue behind a wait for it.
         refuse_during_repack(self.session, oids)
-        for table in AffectedTables.find(self.session, tables).locked:
-            try:
-                self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
-            except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
-                raise LockTimeout(f"Another session holds a lock on {qualified_name(table.key)}.") from error
+        _lock_tables(self.session, AffectedTables.find(self.session, tables).locked)
         refuse_during_repack(self.session, oids)  # One may have started meanwhile.
         for restored in self.outgoing:
             if changed := column_differences(restored.columns, list(self._live_table(restored).columns)):
@@ -249,6 +263,7 @@ class _Switch:
                 if not key.owned:
                     fixed[table] = key
         had_rows = self._remove_rows(fixed)
+        self.new = replace(self.new, filled=[table.key for table in had_rows])
         self._switch_definitions()
         self._load_rows(fixed)
         self._check_unvalidated(keys)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from jobs.history.listing import find_job
 from jobs.models import RestoreJob
 from tests.jobs.restore.tables.conftest import ORDERS, Live, MakeLive
 from tests.servers import APP, SUPERUSER
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -123,6 +126,24 @@ def test_restore_refuses_an_existing_invalid_or_misused_as_table_name(
     make_live: MakeLive, arguments: list[str], fact: str
 ) -> None:
     assert fact in refused(make_live(), *arguments)
+
+
+def test_undo_lets_a_writer_finish_that_locks_the_tables_in_another_order(make_live: MakeLive) -> None:
+    live = make_live()
+    live.run("UPDATE orders SET note = NULL")
+    row = live.restore("--table=orders")
+    live.run(f"""ALTER DATABASE "{live.name}" SET deadlock_timeout = '4s'""", SUPERUSER)
+
+    def finish() -> None:
+        until(lambda: live.ask("SELECT 1 FROM pg_locks WHERE NOT granted"), "the Undo waits")
+        writer.execute("LOCK items IN ROW EXCLUSIVE MODE; COMMIT")
+
+    with live.connect() as writer, ThreadPoolExecutor() as pool:
+        writer.execute("SET deadlock_timeout = '1h'; BEGIN; LOCK orders IN ROW EXCLUSIVE MODE")
+        finishing = pool.submit(finish)
+        live.undo(row)
+        finishing.result()
+    assert live.ask("SELECT DISTINCT note FROM orders") == [None]
 
 
 def test_lock_timeout_fails_an_in_place_table_restore_and_changes_nothing(make_live: MakeLive) -> None:

@@ -55,3 +55,24 @@ def test_undo_stops_before_it_loses_a_later_rule_of_a_recreated_table(make_live,
 
     live.undo(row, "--accept=definitions-lost")
     assert live.ask("SELECT to_regclass('notes')") == [None]
+
+
+EVENTS = """
+CREATE TABLE events (id int) PARTITION BY LIST (id); CREATE TABLE others PARTITION OF events DEFAULT;
+CREATE TABLE first PARTITION OF events FOR VALUES IN (1);
+CREATE TABLE unused PARTITION OF events FOR VALUES IN (2);
+INSERT INTO events VALUES (1), (3)
+"""
+
+
+def test_undo_stops_before_it_doubles_the_rows_of_a_detached_partition(make_live):
+    live = make_live(EVENTS)
+    row = live.restore("--table=events")
+    live.run("DROP TABLE unused; ALTER TABLE events DETACH PARTITION first")
+    assert "public.first would go" in live.command("undo_restore", str(row.id), "--yes").err
+    assert live.ask("SELECT id FROM events") == [3]
+
+    live.run("ALTER TABLE events ATTACH PARTITION first FOR VALUES IN (1)")
+    live.undo(row)
+    live.undo(row, "--redo")
+    assert live.ask("SELECT id FROM events ORDER BY id") == [1, 3]
