@@ -136,10 +136,10 @@ def test_undo_lets_a_writer_finish_that_locks_the_tables_in_another_order(make_l
 
     def finish() -> None:
         until(lambda: live.ask("SELECT 1 FROM pg_locks WHERE NOT granted"), "the Undo waits")
-        writer.execute("LOCK items IN ROW EXCLUSIVE MODE; COMMIT")
+        writer.execute("LOCK orders IN ROW EXCLUSIVE MODE; COMMIT")
 
     with live.connect() as writer, ThreadPoolExecutor() as pool:
-        writer.execute("SET deadlock_timeout = '1h'; BEGIN; LOCK orders IN ROW EXCLUSIVE MODE")
+        writer.execute("SET deadlock_timeout = '1h'; BEGIN; LOCK items IN ROW EXCLUSIVE MODE")
         finishing = pool.submit(finish)
         live.undo(row)
         finishing.result()
