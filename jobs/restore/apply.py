@@ -21,7 +21,7 @@ from jobs.restore.last_check import decide_swap
 from jobs.restore.loader import ArchiveLoader, LoadFailed
 from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
-from jobs.restore.steps_left import record_steps_left
+from jobs.restore.steps_left import StepLeft, record_steps_left
 from jobs.restore.target_server import session_defaults, settings
 from jobs.restore.target_server.destination import (
     Destination,
@@ -138,7 +138,7 @@ def _load_and_advance(
         with sequences.around_load():
             load_into(destination)
     finally:
-        loader.warnings += sequences.warnings
+        loader.warnings += map(StepLeft, sequences.warnings) if sequences.stuck else sequences.warnings
 
 
 @contextmanager

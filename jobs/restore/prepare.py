@@ -19,7 +19,7 @@ from jobs.restore.preflight.children import check_children
 from jobs.restore.preflight.column_versions import plan_column_versions
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.extensions import plan_extensions
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, record_risks
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked, record_risks
 from jobs.restore.preflight.live_state import excluded_tables, missing_rows_risks, replication_risks
 from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
@@ -36,7 +36,7 @@ from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
-from jobs.restore.steps_left import StepLeft
+from jobs.restore.steps_left import StepLeft, note_unchecked
 from jobs.restore.suspect_backup import check_suspect_backup
 from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
@@ -386,7 +386,10 @@ def prepare_target(
     lasting = (one for one in preflight.findings if one.level == "warn" and not isinstance(one, Forecast))
     for finding in lasting:
         text = _format_finding(finding)
-        preflight.warnings.append(StepLeft(text) if isinstance(finding, Shortfall) else text)
+        if isinstance(finding, Unchecked):
+            note_unchecked(preflight.warnings, [text])
+        else:
+            preflight.warnings.append(StepLeft(text) if isinstance(finding, Shortfall) else text)
     if preflight.roles is not None:
         preflight.warnings += create_roles(lock.any_session, preflight.roles)
     if not spec.streamed and preflight.tables is None:

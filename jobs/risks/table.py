@@ -104,15 +104,15 @@ _ROWS = (
     Risk(
         "access-differs",
         Effect.UNFINISHED,
-        "Logins have the wrong access to objects that the job added to a database in use, or a load "
-        "without a swap has changed their access.",
+        "Logins have the wrong access to a copy or to objects that the job added, or a load without a swap "
+        "has changed their access.",
         "Run the statements in the job's warnings.",
     ),
     Risk(
         "steps-left",
         Effect.UNFINISHED,
-        "The server refused a setting, an owner, a role or a membership, an object of a restored table could "
-        "not be recreated, or an extension's background jobs have stopped.",
+        "A setting, an owner, a role, a membership, a password, a user mapping or an object of a restored "
+        "table is missing, a sequence could not be advanced, or an extension's background jobs have stopped.",
         "Remove the cause that the job's warnings name, and do that step yourself.",
     ),
     Risk(

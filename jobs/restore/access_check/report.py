@@ -109,8 +109,8 @@ def _default_warnings(
     yield _warning(lines, "To set the previous ones again,", script, "")
 
 
-def describe_default(default: DefaultPrivilege) -> str:
-    verb = "gets" if default.added else "does not get"
+def describe_default(default: DefaultPrivilege, verb: str = "") -> str:
+    verb = verb or ("gets" if default.added else "does not get")
     privileges = ", ".join(default.privileges) + (" with grant option" if default.grantable else "")
     objects = f"the {default.objects.lower()} that {default.creator} creates"
     if default.schema:

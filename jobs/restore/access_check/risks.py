@@ -1,6 +1,6 @@
 """Decide which differences in access are risks.
 
-Only a target that has tables is in use. For any other, the differences are only reported.
+Only a target that has tables is in use, and can lose or gain access. Any other is judged by the source.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from pgbr.util.text import format_names, join_first
 
 GAINED, LOST, DIFFERS = "access-gained", "access-lost", "access-differs"
 MAX_DETAILS = 5
+NO_LONGER = "will no longer get"
 IN_REFRESH = "To keep the current access, end the refresh SQL with the statements on the job's page."
 
 
@@ -76,15 +77,15 @@ def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
 def _add_defaults(found: Comparison, gained: _Evidence, lost: _Evidence) -> None:
     for default in found.gained_defaults():
         evidence = gained if default.added else lost
-        evidence.details.append(f"by a new default, {describe_default(default)}")
+        evidence.details.append(describe_default(default, "will get" if default.added else NO_LONGER))
     for default in found.lost_defaults():
         evidence = lost if default.added else gained
-        evidence.details.append(f"this default ends: {describe_default(default)}")
+        evidence.details.append(describe_default(default, NO_LONGER if default.added else "will get"))
 
 
 def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[FoundRisk]:
     """Return the risk for added objects to which logins have other access than the options ask for."""
-    if not found.before.tables:
+    if not found.before.tables and (found.is_refresh or not _asks_for_exact_copy(flags)):
         return []
     gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
     # A refresh gives new objects to the target's own roles on purpose.
@@ -99,6 +100,12 @@ def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[
         *gained.as_risks(DIFFERS, f'Logins have too much access to the new objects in "{database}"'),
         *lost.as_risks(DIFFERS, f'Logins lack access to the new objects in "{database}"'),
     ]
+
+
+def _asks_for_exact_copy(flags: RestoreFlags) -> bool:
+    """Return whether no option allows the owners, privileges or policies to differ from the source's."""
+    may_omit = flags.no_policies or flags.accept_errors or not flags.restores_all_sections
+    return flags.restores_owners and flags.requires_grantees and not may_omit
 
 
 def as_damage(risks: list[FoundRisk]) -> list[FoundRisk]:

@@ -16,6 +16,7 @@ import psycopg
 from psycopg import sql
 
 from jobs.restore.extensions.usage import Extension
+from jobs.restore.steps_left import StepLeft
 from jobs.restore.target_server import create
 from jobs.restore.target_server.lock import TargetLock, find_database_oid, lock_key
 from jobs.restore.target_server.swap import Rename, swap_databases
@@ -140,9 +141,11 @@ def settle_jobs(session: Session, plan: CronPlan, target: str, jobs: list[dict[s
     warnings = []
     if missing := {job["username"] for job in jobs if not job["has_role"]}:
         warnings.append(
-            f"pg_cron jobs belong to {pluralize(len(missing), 'role')} that the server lacks: "
-            f"{format_names(missing)}. pg_cron's scheduler fails on such jobs, even if they are inactive. "
-            "Create the roles, or delete these jobs from cron.job."
+            StepLeft(
+                f"pg_cron jobs belong to {pluralize(len(missing), 'role')} that the server lacks: "
+                f"{format_names(missing)}. pg_cron's scheduler fails on such jobs, even if they are "
+                "inactive. Create the roles, or delete these jobs from cron.job."
+            )
         )
     active = [job for job in jobs if job["active"]]
     if plan.keep_active or not active:

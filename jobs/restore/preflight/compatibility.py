@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from jobs.restore.preflight.finding import Finding, LevelName
+from jobs.restore.preflight.finding import Finding, Forecast, LevelName
 from jobs.restore.preflight.manual_steps import check_manual_steps
 from jobs.restore.preflight.newer_versions import check_rejected_definitions
 from jobs.restore.preflight.superuser import check_archive, installed_extensions, skippable_extensions
@@ -124,7 +124,7 @@ def _check_dependencies(missing: Sequence[str], facts: TargetFacts, mode: str) -
     An existing database probably has most of them already, so it gets one combined warning.
     """
     if missing and mode == "existing":
-        yield Finding(
+        yield Forecast(
             "warn",
             "The selected objects depend on objects that are not selected",
             " ".join(missing),
@@ -181,7 +181,7 @@ def _check_excluded_tables(toc: Toc, scope: Toc, flags: RestoreFlags, mode: str)
     has_extensions = any(entry.kind == "EXTENSION" for entry in scope.entries)
     for name, tables in excluded_tables(scope).items():
         if missing := tables - restored:
-            yield Finding(
+            yield Forecast(
                 "warn" if has_extensions and not missing & dumped else failure_level(flags),
                 f'The publication "{name}" excludes tables that are not restored: '
                 f"{format_names(map(qualified_name, missing))}",
@@ -206,7 +206,7 @@ def _check_encoding(toc: Toc, facts: TargetFacts, mode: str) -> Iterator[Finding
     source = toc.database()
     if mode not in ("empty", "existing") or source is None or facts.encoding in ("UTF8", "", source.encoding):
         return
-    yield Finding(
+    yield Forecast(
         "warn",
         f'The dump is encoded in {source.encoding}, but the database "{facts.name}" uses {facts.encoding}',
         "The restore fails if the dump contains characters that the target cannot store.",
@@ -219,7 +219,7 @@ def _check_locks(needed: int, facts: TargetFacts) -> Iterator[Finding]:
         return
     factor = FIXED_LOCK_CAPACITY_FACTOR if facts.major >= FIXED_LOCK_TABLE_SINCE else LOCK_CAPACITY_FACTOR
     surely = needed > facts.lock_budget * factor
-    yield Finding(
+    yield Forecast(
         "stop" if surely else "warn",
         f"A single transaction needs about {needed:,} locks, but the server is configured for "
         f"{facts.lock_budget:,}",

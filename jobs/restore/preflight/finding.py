@@ -61,6 +61,10 @@ class Shortfall(Finding):
     """A finding about a step that the job leaves to the user, so that it is unfinished."""
 
 
+class Unchecked(Finding):
+    """A finding about a harm that pgbr cannot check for. A job has one note for all of them."""
+
+
 class LaterRows(Forecast):
     """A finding about the rows that were added after the source's time, which a restore removes."""
 

@@ -9,7 +9,7 @@ from functools import cached_property
 
 import psycopg
 
-from jobs.restore.preflight.finding import Finding, Forecast, LevelName
+from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
 from jobs.restore.target_server.create import (
     BUILTIN_SINCE,
     LOCALE_EFFECT,
@@ -179,7 +179,7 @@ def _how_to_get(server: ServerLocales, wanted: DatabaseProperties) -> str:
 def _check_icu_language(server: ServerLocales, wanted: DatabaseProperties) -> Iterator[Finding]:
     language = re.split(r"[-_@.]", wanted.locale)[0].lower()
     if wanted.locale_provider == "icu" and language not in {*server.icu_languages, "", "root"}:
-        yield Finding(
+        yield Unchecked(
             "warn",
             f"The server's ICU library does not list the locale {wanted.locale}",
             "The server either refuses it or sorts text by language-neutral rules.",

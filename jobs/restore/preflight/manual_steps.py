@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.function_calls import (
     FunctionCalls,
@@ -46,7 +46,7 @@ def check_manual_steps(toc: Toc, flags: RestoreFlags, target_major: int, mode: s
     mappings = [one for one in toc.entries if _is_mapping_without_login(one)]
     if mappings:
         statements = [_alter(one, "OPTIONS (ADD user 'USER', ADD password 'PASSWORD')") for one in mappings]
-        yield Finding(
+        yield Shortfall(
             "warn",
             f"The dump has {pluralize(len(mappings), 'user mapping')} without a user or password",
             "pg_dump omits them unless its role is a PostgreSQL superuser or the mapped role, so foreign "
@@ -77,7 +77,7 @@ def _finding(obstacles: Sequence[Obstacle], mode: str) -> Finding:
     if after:
         remedy += f" Finally, run: {' '.join(after)}"
     reasons = " ".join(obstacle.reason for obstacle in obstacles)
-    return Finding("warn", f"The restore will probably fail on {format_names(objects)}", reasons, remedy)
+    return Forecast("warn", f"The restore will probably fail on {format_names(objects)}", reasons, remedy)
 
 
 def _unaccent(toc: Toc) -> Iterator[Obstacle]:

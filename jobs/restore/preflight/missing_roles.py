@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any
 
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
 from jobs.restore.role_sources import SourceRoles
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.errors import InvalidFlags
@@ -70,6 +70,8 @@ class RoleCheck:
         plan = self._plan(named)
         found = [*self._check_missing(named, plan), *self._check_unread_script(plan)]
         facts = self.facts
+        if not self.is_source_server and (self._creates or self._makes_copy):
+            found += _check_existing_roles(plan)
         if self._creates:
             found += _describe_plan(plan, facts, is_source=self.is_source_server)
             assumable = plan.names if facts.superuser else set(plan.self_grants)
@@ -96,6 +98,11 @@ class RoleCheck:
         rows_only = not self.flags.restores_definitions or (self.toc is not None and self.toc.data_only)
         return self.mode != "existing" or not (self.in_place or self.flags.selects or rows_only)
 
+    @property
+    def _makes_copy(self) -> bool:
+        """Whether the source's roles are all that the result can be judged by. A refresh has its own."""
+        return self._restores_database and not (self.facts.tables or self.flags.may_enter_scrubbed_target)
+
     def _named_roles(self) -> NamedRoles:
         if self.toc is not None:
             scope = restore_scope(self.toc, self.flags, self.mode, self.facts.assumable).toc
@@ -116,9 +123,7 @@ class RoleCheck:
         # The recorded roles omit the superuser that initdb creates.
         superusers = {name for name, role in saved.roles.items() if "SUPERUSER" in role.attributes}
         possible = self._plan(NamedRoles(optional=self._possible_roles(saved) | superusers))
-        if not (self._asked or possible.roles or possible.memberships or possible.blocked) and (
-            superusers <= self._target.superusers
-        ):
+        if not (self._asked or possible.has_differences) and superusers <= self._target.superusers:
             return NamedRoles()
         named = self.source.scan()
         recorded = set() if self.source.complete else _names(self.database.get("roles"))
@@ -171,7 +176,7 @@ class RoleCheck:
                 remedy,
             )
         elif self.source.saved is None and (self._asked or self.source.error) and self._restores_database:
-            yield Finding(
+            yield Unchecked(
                 "warn",
                 "The source's logins and memberships could not be compared with the server's",
                 self._obstacle(),
@@ -222,7 +227,7 @@ class RoleCheck:
             return
         possible = self._plan(NamedRoles(optional=self._possible_roles(saved)))
         if others := sorted(possible.names - plan.names):
-            yield (Forecast if self._creates else Finding)(
+            yield (Forecast if self._creates else Unchecked)(
                 "warn",
                 "Only the start of the script was searched for roles",
                 f"The rest may name these roles of the source, which the server lacks: {', '.join(others)}.",
@@ -329,14 +334,24 @@ def _describe_plan(plan: RolePlan, facts: TargetFacts, *, is_source: bool) -> It
     elif rights:
         title = "The restore grants rights that apply to the whole server, as in the source"
         yield Finding("warn", title, f"These are: {', '.join(rights)}.")
-    if plan.left_alone and not is_source:
+    yield from _describe_omissions(plan, facts)
+
+
+def _check_existing_roles(plan: RolePlan) -> Iterator[Finding]:
+    """Report what the roles on another server lack. pgbr changes no existing role."""
+    if plan.left_alone:
         yield Shortfall(
             "warn",
             f"Existing roles lack the source's memberships: {_list_memberships(plan.left_alone)}",
-            "pgbr gives existing roles neither memberships nor settings.",
+            "Without them, a login can have fewer privileges, or escape a restrictive policy.",
             "Unless you have revoked them on purpose, grant them yourself.",
         )
-    yield from _describe_omissions(plan, facts)
+    if plan.unset:
+        yield Shortfall(
+            "warn",
+            f"Existing roles lack the source's settings: {_list_settings(plan.unset)}",
+            remedy="Set those that the application needs with ALTER ROLE ... SET.",
+        )
 
 
 def _describe_omissions(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]:
@@ -348,13 +363,13 @@ def _describe_omissions(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]
             f"{_list_statements(plan.forbidden)}",
         )
     if plan.refused:
-        yield Finding(
+        yield Shortfall(
             "warn",
             f'The role "{facts.user}" cannot grant some rights of the source\'s roles',
             remedy=f"After the restore, have a PostgreSQL superuser run: {_list_statements(plan.refused)}",
         )
     if plan.unsupported:
-        yield Finding(
+        yield Shortfall(
             "warn",
             f"PostgreSQL {facts.major} cannot have these memberships as they were, so they are not granted: "
             f"{_list_memberships(plan.unsupported)}",
@@ -365,14 +380,16 @@ def _describe_omissions(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]
         yield Forecast(
             "warn",
             f'The role "{facts.user}" probably cannot restore some settings of roles',
-            f"These are: {', '.join(f'{name} of {role}' for role, name in plan.doubtful_settings)}.",
+            f"These are: {_list_settings(plan.doubtful_settings)}.",
             "The job lists those that the server refuses. Have a PostgreSQL superuser set them with ALTER "
             "ROLE.",
         )
     if plan.passwordless:
         statements = (f"ALTER ROLE {quote_identifier(name)} PASSWORD '...'" for name in plan.passwordless)
         existing = " Existing roles keep any that they have." if facts.roles & {*plan.passwordless} else ""
-        yield Finding(
+        # Otherwise the source may use no passwords at all.
+        had_password = any("PASSWORD" in role.omitted for role in plan.roles)
+        yield (Shortfall if had_password else Finding)(
             "warn",
             f"These logins return without a password: {', '.join(plan.passwordless)}",
             "The saved role definitions lack them. Only a role that can read pg_authid saves passwords, and "
@@ -380,7 +397,7 @@ def _describe_omissions(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]
             f"Set each password after the restore: {_list_statements(statements)}",
         )
     if names := [role.name for role in plan.roles if "SETTINGS" in role.omitted]:
-        yield Finding(
+        yield Shortfall(
             "warn",
             f"These roles return without their settings: {', '.join(names)}",
             "An unencrypted backup has only the settings of the database's own roles.",
@@ -409,6 +426,10 @@ def _missing_title(names: set[str]) -> str:
 
 def _list_memberships(memberships: Iterable[Membership]) -> str:
     return ", ".join(f"{one.member} in {one.group}" for one in memberships)
+
+
+def _list_settings(settings: Iterable[tuple[str, str]]) -> str:
+    return ", ".join(f"{name} of {role}" for role, name in settings)
 
 
 def _list_statements(statements: Iterable[str]) -> str:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from jobs.restore.preflight.finding import Finding, Forecast, LevelName
+from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
 from jobs.restore.preflight.locales import INSTALL, ServerLocales
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import DOLLARS, MONETARY, TextFormats, uses_money
@@ -231,7 +231,7 @@ class FormatCheck:
         )
 
     def _unknown_source(self) -> Finding:
-        return Finding(
+        return Unchecked(
             "warn",
             "The base backup does not record the source's lc_monetary",
             "The money values are exact, but that setting decides their format and their fraction digits.",
@@ -244,7 +244,7 @@ class FormatCheck:
             return
         if views := self._materialized_views:
             names = (f"{quote_identifier(one.schema)}.{quote_identifier(one.name)}" for one in views)
-            yield Finding(
+            yield Unchecked(
                 "warn",
                 f"Materialized views are filled with lc_monetary C, and the source has {source}",
                 "Where they convert money to or from numbers or text, their rows differ from the source's.",
@@ -252,7 +252,7 @@ class FormatCheck:
                 f"{format_names(names)}.",
             )
         if self._converting_checks and self._server.fraction_digits(source) != 2:
-            yield Finding(
+            yield Forecast(
                 "warn",
                 f"Check constraints are tested with lc_monetary C, and the source has {source}",
                 "One that converts money to or from a number may reject valid rows.",

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from jobs.catalog.artifact import BackupFile
 from jobs.restore.preflight.compatibility import check_client, check_contents, check_version
-from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.preflight.newer_versions import check_rejected_text
 from jobs.restore.preflight.target_state import check_database, check_server
 from pgbr.postgres.client.programs.toolset import Toolset
@@ -31,7 +31,7 @@ NOT_RENAMABLE = Finding(
     "Select the table with `--table`, and use `--mode existing`. Omit `--schema-only`, `--data-only`, "
     "`--section` and `--continue-on-error`.",
 )
-ERRORS_ACCEPTED = Finding(
+ERRORS_ACCEPTED = Forecast(
     "warn",
     "The restore continues after errors, so objects or rows may be missing afterwards",
     "The job completes with warnings that list the failed statements.",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from jobs.restore.preflight.finding import Finding, LevelName
+from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
 from jobs.restore.preflight.live_state import replication_risks
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -23,7 +23,7 @@ def check_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -
     A server that is newer than any supported one gets a warning.
     """
     if facts.major > NEWEST_MAJOR:
-        yield Finding(
+        yield Unchecked(
             "warn", untested_version(facts.major), remedy="Check the result, or upgrade pgbr first."
         )
     if own:
@@ -157,7 +157,7 @@ def _check_empty(facts: TargetFacts, flags: RestoreFlags, *, plain: bool, full: 
         )
         return
     if facts.name == "postgres" and _may_create_database(facts):
-        yield Finding(
+        yield Forecast(
             "warn",
             'The database "postgres" is meant for maintenance, not for application data',
             "Connection URLs often name it by default, so check that it is the intended target.",
@@ -304,7 +304,7 @@ def _check_sessions(facts: TargetFacts) -> Iterator[Finding]:
             "ok", f"{connected} will be terminated at the swap", "Clients can reconnect immediately."
         )
         return
-    yield Finding(
+    yield Forecast(
         "warn",
         f'The swap must terminate {connected}, but the role "{facts.user}" cannot terminate all of them',
         "If they are still connected at the swap, the restore fails and changes nothing.",

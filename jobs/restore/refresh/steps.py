@@ -22,6 +22,7 @@ from jobs.restore.refresh.script import (
     script_warnings,
 )
 from jobs.restore.refresh.triggers import TriggerGuard
+from jobs.restore.steps_left import note_unchecked
 from jobs.restore.target_server.create import owner_of
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
@@ -179,7 +180,7 @@ def run_script(loader: ArchiveLoader, name: str, script: Sequence[Statement], se
         message = f'The refresh SQL seems to do its work only in a database named "{loader.lock.name}".'
         loader.control.risks.add(FoundRisk("scrub-skipped", message, remedy=TEMPORARY_NAME_ADVICE))
     else:
-        loader.warnings += script_warnings(text)
+        note_unchecked(loader.warnings, script_warnings(text))
     with cancellable_session(loader.lock, name, loader.control) as session:
         session.execute(BEGIN_SCRIPT, [search_path])
         session.execute(SET_SETTING, [TARGET_SETTING, loader.lock.name])

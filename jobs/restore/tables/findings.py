@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
+from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
@@ -251,7 +251,7 @@ def side_effects(
             remedy,
         )
     if event_triggers:
-        yield Finding(
+        yield Unchecked(
             "warn",
             f"Event triggers will fire: {format_names(event_triggers)}",
             "The restore runs DDL statements, and pgbr does not disable event triggers.",

@@ -19,7 +19,8 @@ ROLES_QUERY = """
         ARRAY(SELECT json_build_array(pg_get_userbyid(m.roleid), pg_get_userbyid(m.member),
             NOT to_jsonb(m) @> '{"inherit_option": false, "set_option": false}') FROM pg_auth_members m),
         ARRAY(SELECT r.rolname::text FROM pg_roles r WHERE pg_has_role(r.oid, 'MEMBER WITH ADMIN OPTION')),
-        ARRAY(SELECT r.rolname::text FROM pg_roles r WHERE pg_has_role(r.oid, 'USAGE'))
+        ARRAY(SELECT r.rolname::text FROM pg_roles r WHERE pg_has_role(r.oid, 'USAGE')),
+        ARRAY(SELECT ARRAY[r.rolname, lower(split_part(c, '=', 1))] FROM pg_roles r, unnest(r.rolconfig) c)
 """
 # pg_settings does not list "role", which any role may set.
 CREATOR_QUERY = """
@@ -36,6 +37,7 @@ class TargetRoles:
     - `attributes`: each role's attributes, as the keywords of CREATE ROLE, apart from LOGIN.
     - `memberships`: all (group, member) pairs. With those in `usable`, the member has the group's rights.
     - `administered`: the roles on which the connected role has the ADMIN option.
+    - `role_settings`: (role, setting in lower case) for each setting that a role has in all databases.
     - `user_settings`: the settings that need no superuser, in lower case.
     - `with_password`: the roles that are known to have a password.
     """
@@ -44,6 +46,7 @@ class TargetRoles:
     memberships: frozenset[tuple[str, str]] = frozenset()
     usable: frozenset[tuple[str, str]] = frozenset()
     administered: frozenset[str] = frozenset()
+    role_settings: frozenset[tuple[str, str]] = frozenset()
     user_settings: frozenset[str] = frozenset()
     with_password: frozenset[str] = frozenset()
     inherited: frozenset[str] = frozenset()  # the roles whose rights the connected role has without SET ROLE
@@ -62,7 +65,7 @@ def inspect_roles(session: Session, *, creating: bool) -> TargetRoles:
     passwords: list[tuple[str, ...]] = []
     try:
         with read_only_transaction(session):
-            [(roles, members, administered, inherited)] = session.execute(ROLES_QUERY).fetchall()
+            [(roles, members, administered, inherited, configured)] = session.execute(ROLES_QUERY).fetchall()
             if creating:
                 [(settings, readable)] = session.execute(CREATOR_QUERY).fetchall()
                 if readable:
@@ -79,6 +82,7 @@ def inspect_roles(session: Session, *, creating: bool) -> TargetRoles:
             memberships=frozenset(memberships),
             usable=frozenset(usable),
             administered=frozenset(administered),
+            role_settings=frozenset((role, name) for role, name in configured),
             user_settings=frozenset(settings),
             with_password=frozenset(name for (name,) in passwords),
             inherited=frozenset(inherited),

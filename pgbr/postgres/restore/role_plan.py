@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from dataclasses import dataclass, field, replace
 
 from pgbr.postgres.introspect.server_roles import TargetRoles
 from pgbr.postgres.introspect.target import TargetFacts
+from pgbr.postgres.restore.newer_versions import is_unsupported_setting
 from pgbr.postgres.restore.saved_roles import (
     PRIVILEGED_ATTRIBUTES,
     Membership,
@@ -34,7 +35,9 @@ class RolePlan:
     - `forbidden`: statements that pgbr never runs, because they can lead to a superuser's rights.
     - `refused`: statements that the connected role may not run.
     - `unsupported`: memberships that this server cannot have as they were.
-    - `left_alone`: the missing memberships between existing roles, which may have been revoked on purpose.
+    - `left_alone`: the missing memberships between existing roles that give rights in the database. They may
+      have been revoked on purpose.
+    - `unset`: (role, setting) for the settings that existing logins have only in the source.
     - `passwordless`: the logins whose passwords were not saved, unless the target is known to have them.
     - `doubtful_settings`: (role, setting) for the settings that the connected role probably may not apply.
     """
@@ -48,12 +51,17 @@ class RolePlan:
     refused: list[str] = field(default_factory=list)
     unsupported: list[Membership] = field(default_factory=list)
     left_alone: list[Membership] = field(default_factory=list)
+    unset: list[tuple[str, str]] = field(default_factory=list)
     passwordless: list[str] = field(default_factory=list)
     doubtful_settings: list[tuple[str, str]] = field(default_factory=list)
 
     @property
     def names(self) -> set[str]:
         return {role.name for role in self.roles}
+
+    @property
+    def has_differences(self) -> bool:
+        return any([self.roles, self.memberships, self.blocked, self.left_alone, self.unset])
 
 
 def plan_roles(
@@ -65,11 +73,14 @@ def plan_roles(
     on the target needs no groups.
     """
     superusers = target.superusers
-    relevant = saved.with_groups(saved.with_members(named), superusers)
+    with_rights = saved.with_members(named)
+    relevant = saved.with_groups(with_rights, superusers)
     plan = RolePlan()
     grantable = _grantable_attributes(facts, target)
     for name in sorted((relevant & saved.roles.keys()) - superusers - {facts.user}):
         _plan_role(plan, saved.roles[name], grantable, facts, target)
+    for name in sorted((with_rights & saved.roles.keys() & facts.roles) - superusers):
+        plan.unset += _unset_settings(saved.roles[name], facts, target)
     created = plan.names
     plan.required = created & required
     if not facts.superuser:
@@ -90,7 +101,8 @@ def plan_roles(
         if one.member not in members or one.group not in relevant:
             continue
         if one.member in facts.roles and one.group in facts.roles:
-            plan.left_alone.append(one)
+            if one.gives_rights and one.group in with_rights and one.member != facts.user:
+                plan.left_alone.append(one)
             continue
         statement = one.statement(with_options=facts.major >= MEMBERSHIP_OPTIONS_SINCE)
         if one.group in dangerous:
@@ -124,6 +136,14 @@ def _plan_role(
         if not facts.superuser:
             doubtful = (name for name in role.settings if name.lower() not in target.user_settings)
             plan.doubtful_settings += [(role.name, name) for name in doubtful]
+
+
+def _unset_settings(role: SavedRole, facts: TargetFacts, target: TargetRoles) -> Iterator[tuple[str, str]]:
+    """Yield the settings of a login that its namesake on the target lacks. Another value is deliberate."""
+    for name in role.settings if role.is_login else ():
+        is_set = (role.name, name.lower()) in target.role_settings
+        if not is_set and not is_unsupported_setting(name, "off", facts.major):
+            yield role.name, name
 
 
 def _grantable_attributes(facts: TargetFacts, target: TargetRoles) -> frozenset[str]:

@@ -285,7 +285,8 @@ def test_loss_reaches_the_notification_and_switch_over_even_if_the_worker_stops_
 
     row = MigrationJob.objects.get(status="completed")
     collect_notifications()
-    assert named(Notification.objects.get(kind="success").facts["warnings"], "lost") == {"web"}
+    assert row.needs_attention
+    assert named(Notification.objects.get(kind="failed").facts["warnings"], "lost") == {"web"}
     client.force_login(user)
     assert "web lost access" in client.get(reverse("admin:jobs_migrationjob_switch_over", args=[row.pk])).text
     job = (str(row.pk), "--user", user.username)

@@ -201,8 +201,9 @@ def test_missing_logins_are_named_and_existing_roles_are_not_altered(
     run(empty, QUERIES["web"], target.name, "web")
     assert run(empty, "SELECT pg_has_role('migrator', 'shop_owner', 'MEMBER')") == [False]
     assert 'GRANT "shop_owner" TO "migrator";' in warnings
-    (left,) = RestoreJob.objects.latest("created_at").found_risks
-    assert (left.name, "migrator in shop_owner" in left.message) == ("steps-left", True)
+    left = {risk.name: risk.message for risk in RestoreJob.objects.latest("created_at").found_risks}
+    assert left.keys() == {"steps-left", "access-differs"}
+    assert "migrator in shop_owner" in left["steps-left"]
     run(empty, "GRANT shop_owner TO migrator")
     run(empty, f"SET ROLE migrator; {QUERIES['migrator']}", target.name)
     assert run(empty, state) == before
