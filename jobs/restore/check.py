@@ -7,7 +7,7 @@ lost, warns about other jobs for the same target, and suggests a name for a new 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
@@ -63,7 +63,7 @@ from pgbr.postgres.dump import scope
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import Inventory, qualified_name
-from pgbr.postgres.introspect.live_tables import has_rows, list_tables
+from pgbr.postgres.introspect.live_tables import LiveTable, has_rows, list_tables
 from pgbr.postgres.introspect.target import TargetFacts, inspect_target
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import MODES
@@ -141,9 +141,21 @@ def _compare(
     replaces = mode == "replace"
     restored = restored_part(source, contents, flags, mode) if replaces else restored
     if not replaces and restores_in_place(comparison, flags):
-        restored = replace(restored, dropped=set(), truncated=restored.tables)
+        rows = restored.rows | dict.fromkeys(_routing_tables(contents, restored, target), True)
+        restored = replace(restored, dropped=set(), truncated=restored.tables, rows=rows)
     losses = predict_losses(restored, target, probe, replaces=replaces)
     return TableComparison(default, kind, losses, list(loss_findings(losses, name, replaces=replaces)))
+
+
+def _routing_tables(
+    contents: Contents, restored: Inventory, target: Mapping[RelationKey, LiveTable]
+) -> Iterator[RelationKey]:
+    """Yield the partitioned tables whose newer partitions can get rows of the source's default partition."""
+    for entry in contents.toc.entries if contents.toc else ():
+        key = (entry.schema, entry.name)
+        is_default = entry.kind == "TABLE ATTACH" and entry.definition.rstrip().endswith(" DEFAULT;")
+        if is_default and key in target and restored.rows.get(key) is not False:
+            yield from target[key].ancestors
 
 
 @dataclass(frozen=True)

@@ -44,6 +44,7 @@ def predict_losses(
     """
     removed: list[LiveTable] = []
     emptied: list[LiveTable] = []
+    maybe_emptied: list[LiveTable] = []
     unverified: list[LiveTable] = []
     for key, table in target.items():
         schema, _ = key
@@ -60,16 +61,16 @@ def predict_losses(
         elif not table.partitioned:
             has_rows = _source_rows(source, table)
             if has_rows is None:
-                unverified.append(table)
+                maybe_emptied.append(table)
             elif not has_rows:
                 emptied.append(table)
     # A table that is empty now loses nothing by being empty afterwards.
-    maybe_emptied = [table for table in unverified if table.key in source.tables]
     live = probe(emptied + maybe_emptied)
+    unverified += [table for table in maybe_emptied if live.get(table.key) is not False]
     return Losses(
         _sorted_names(removed),
         _sorted_names(table for table in emptied if live.get(table.key) is not False),
-        _sorted_names(table for table in unverified if live.get(table.key) is not False),
+        _sorted_names(unverified),
     )
 
 

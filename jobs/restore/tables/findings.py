@@ -179,6 +179,13 @@ def effects(
             f"{pluralize(len(notable), 'missing object')} will be recreated",
             f"{_describe_entries(notable, relations)}. Undo drops them again.",
         )
+    if views := [entry for entry in recreation.entries if entry.kind in VIEWS]:
+        yield Finding(
+            "warn",
+            "These views return with their definitions and privileges in the backup: "
+            f"{_format_keys((entry.schema, entry.name) for entry in views)}",
+            remedy="If you had dropped one on purpose, drop it again.",
+        )
     for entry, reason in recreation.skipped.items():
         if entry.kind != "TABLE":
             yield Shortfall("warn", f"The {describe(entry, relations)} is not recreated: {reason}")
@@ -190,6 +197,12 @@ def effects(
             f"{_describe_entries(left_out, relations)}. Existing tables keep their current definitions.",
             "To recreate these objects too, add `--clean`.",
         )
+
+
+def unrefreshed_views(readers: Iterable[Table]) -> Iterator[Finding]:
+    if keys := [view.key for view in readers if view.kind == "m"]:
+        title = f"These materialized views read restored tables, and are not refreshed: {_format_keys(keys)}"
+        yield Unchecked("warn", title, remedy="If they show replaced rows, run REFRESH MATERIALIZED VIEW.")
 
 
 def recreated_sequences(created: Iterable[Entry]) -> Iterator[Finding]:

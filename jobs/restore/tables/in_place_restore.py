@@ -27,6 +27,7 @@ from jobs.restore.tables import journal, later_rows
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.journal import Journal, Step, create_schema
+from jobs.restore.tables.large_objects import missing_large_objects
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.tables.row_exchange import SwitchResult, switch
 from jobs.restore.tables.transaction import LockTimeout, Transaction, begin, translate_server_errors
@@ -237,6 +238,7 @@ def _prepare_commit(
             loader.phase = "replacing rows"
             switched = switch(transaction, journal, control.risks)
             loader.warnings[:0] = later_rows.warnings_after(session, switched.journal)
+            loader.warnings += missing_large_objects(session, switched.journal, loader.contents.toc)
         control.check()
         lock.confirm()
     except (JobFailed, Interrupted) as failure:

@@ -149,6 +149,7 @@ class _Planner:
             *check_repack(self.session, [table.oid for table in anchors]),
             *check_triggers(self.session, _tables_of(live)),
             *map(Finding.of_risk, trigger_risks(self.session, _tables_of(live), affected.family)),
+            *findings.unrefreshed_views(queries.reading_views(self.session, affected.family)),
             *findings.recreated_sequences(recreation.entries),
             *findings.locks(affected, journal.linked, self.flags),
             *self._side_effects(affected.family, list(created), journal, recreation),

@@ -194,6 +194,16 @@ def dependent_relations(session: Session, tables: Iterable[Table]) -> list[Table
     return _query_tables(session, DEPENDING, [table.oid for table in tables])
 
 
+def reading_views(session: Session, tables: Iterable[Table]) -> set[Table]:
+    """Return the views that read one of these tables, directly or through other views."""
+    views: set[Table] = set()
+    pending = set(tables)
+    while pending:
+        pending = {one for one in dependent_relations(session, pending) if one.kind in ("v", "m")} - views
+        views |= pending
+    return views
+
+
 def list_columns(session: Session, table: Table) -> list[LiveColumn]:
     return [LiveColumn(*row) for row in session.execute(COLUMNS, [table.oid])]
 

@@ -69,7 +69,8 @@ def test_two_dropped_tables_can_be_restored_one_after_the_other(make_live: MakeL
 
     assert len(warnings) == 2
     assert all("needs table public.orders" in warning for warning in warnings)
-    assert live.restore("--table=orders").warnings == []
+    (statement,) = live.restore("--table=orders").warnings
+    assert statement.startswith("These views return")
     assert live.state() == original
 
 
