@@ -70,3 +70,14 @@ def test_every_interface_stores_the_accepted_risks(site, call, apply, client):
     client.post(edit, sent | {"accept": ["backup-lost-rows"]})
     assert accepted() == ["backup-lost-rows"]
     assert "backup-lost-rows" in client.get(step_of(site.schedule)).text
+
+
+def test_a_refresh_that_loses_a_user_mapping_of_its_target_is_unfinished(site):
+    site.sql("CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w")
+    site.sql("CREATE USER MAPPING FOR analyst SERVER s")
+
+    row = completed(site.refresh())
+
+    assert site.sql("TABLE pg_user_mappings") == []
+    assert [(risk.name, "analyst on s" in risk.message) for risk in row.found_risks] == [("steps-left", True)]
+    assert completed(site.refresh()).found_risks == []
