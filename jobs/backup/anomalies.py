@@ -10,7 +10,7 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any
 from uuid import UUID
@@ -42,6 +42,7 @@ from pgbr.postgres.fingerprint import (
     parse_fingerprint,
     parse_listing,
 )
+from pgbr.postgres.fingerprint.model import UNREAD
 from pgbr.util.text import first_of
 
 # Tables with fewer rows are often edited manually and are ignored, unless their row count has been constant
@@ -225,13 +226,26 @@ def _compare_with_earlier(earlier: Any, size: int, now: Fingerprint | None) -> l
         BackupStats(row["size"], _parse_listing(row["rows"]), str(row["schema"]))
         for row in stats.values("size", "rows", "schema")[:HISTORY_BACKUPS]
     ]
-    current = BackupStats(size, now.kinds.get(ROWS) if now else None, now.schema if now else "")
-    last = None
-    if before and before[0].schema != current.schema:
-        last = parse_fingerprint(earlier.values_list("manifest__fingerprint", flat=True).first())
-    changed = compare_fingerprints(last, now) if last and now else []
+    last = parse_fingerprint(earlier.values_list("manifest__fingerprint", flat=True).first())
+    current = BackupStats(size, _comparable_rows(now, last) if now else None, now.schema if now else "")
+    changed = compare_fingerprints(last, now) if last and now and last.schema != now.schema else []
     schema_changes = [each for each in changed if each.kind not in DATA_KINDS]
     return compare_with_history(current, before[::-1], schema_changes)
+
+
+def _comparable_rows(now: Fingerprint, last: Fingerprint | None) -> Listing | None:
+    """Return a backup's row counts, in which attaching or detaching a partition since `last` is no loss."""
+    if last is None or ROWS not in now.kinds:
+        return now.kinds.get(ROWS)
+    listing, counts = now.kinds[ROWS], now.rows
+    named = dict(listing.named)
+    for partition, root in last.partitions.items():
+        if partition in counts and root in counts:  # It has its own count now.
+            counts[root] += counts[partition]
+            named[root] = str(counts[root])
+    for attached in now.partitions.keys() & last.rows.keys():
+        named[attached] = UNREAD
+    return replace(listing, named=dict(sorted(named.items())))
 
 
 def pin_previous_backup(backup_id: UUID, database: Database, flags: Mapping[str, Any]) -> None:

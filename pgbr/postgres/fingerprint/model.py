@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from itertools import accumulate
 from typing import Any, NamedTuple
@@ -81,6 +81,8 @@ class Fingerprint:
     `bootstrap_role` is the superuser that initdb created, and `public_owner` the owner of the schema public.
     A dump takes both for granted. They are "" if unknown.
 
+    `partitions` has the root table of each partition. Earlier releases did not record it.
+
     `own_snapshot` is true if it was not read in the dump's snapshot, so a correct dump can differ from it.
     """
 
@@ -91,6 +93,7 @@ class Fingerprint:
     unread: tuple[str, ...] = ()
     bootstrap_role: str = ""
     public_owner: str = ""
+    partitions: Mapping[str, str] = field(default_factory=dict)
     own_snapshot: bool = False
 
     @property
@@ -127,6 +130,7 @@ class Fingerprint:
             "unread": list(self.unread),
             "bootstrap_role": self.bootstrap_role,
             "public_owner": self.public_owner,
+            **({"partitions": dict(self.partitions)} if self.partitions else {}),
             **({"own_snapshot": True} if self.own_snapshot else {}),
         }
 
@@ -150,6 +154,7 @@ def _build_fingerprint(value: Mapping[str, Any]) -> Fingerprint:
         unread=tuple(str(sentence) for sentence in value["unread"]),
         bootstrap_role=str(value.get("bootstrap_role", "")),
         public_owner=str(value.get("public_owner", "")),
+        partitions={str(name): str(root) for name, root in value.get("partitions", {}).items()},
         own_snapshot=value.get("own_snapshot") is True,
     )
     facts = {kind: found.kinds[kind].named.values() for kind in VALUE_FORMATS if kind in found.kinds}

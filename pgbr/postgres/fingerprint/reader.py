@@ -105,6 +105,7 @@ def read_fingerprint(
     if level not in LEVELS:
         raise ValueError(f"level is one of {', '.join(LEVELS)}, not {level!r}")
     unread: UnreadReasons = {}
+    roots: dict[str, str] = {}
     with fingerprint_transaction(conn):
         major, encoding, *roles = conn.execute(SERVER_QUERY).fetchone() or (0, "")
         absent = {decode_name(kind) for (kind,) in conn.execute(ABSENT_KINDS)}
@@ -115,13 +116,15 @@ def read_fingerprint(
                 sequences = row_hashes.sequence_queries(conn, flags)
             positions = _read_positions(conn, sequences, unread)
             kinds[SEQUENCE] = build_listing({name: format_range(at, at) for name, at in positions.items()})
-            kinds[ROWS] = _read_rows(conn, flags, level, stop, unread)
+            tables = row_hashes.table_queries(conn, flags, level)
+            if len({table.name for table in tables}) < len(tables):  # Partitions share their root's name.
+                roots = build_listing(row_hashes.partition_roots(conn, flags)).named
+            kinds[ROWS] = _read_rows(conn, tables, level, stop, unread)
         if flags.dumps_large_objects():
             kinds[LARGE_OBJECT] = _read_large_objects(conn, level, stop, unread)
     bootstrap_role, public_owner = map(decode_name, roles)
-    return Fingerprint(
-        level, major, decode_name(encoding), kinds, _format_unread(unread), bootstrap_role, public_owner
-    )
+    gaps = _format_unread(unread)
+    return Fingerprint(level, major, decode_name(encoding), kinds, gaps, bootstrap_role, public_owner, roots)
 
 
 def list_sequences(conn: Session, flags: DumpFlags) -> list[RowQuery]:
@@ -207,13 +210,13 @@ def _read_positions(conn: Session, sequences: list[RowQuery], unread: UnreadReas
 
 
 def _read_rows(
-    conn: Session, flags: DumpFlags, level: str, stop: StopCheck, unread: UnreadReasons
+    conn: Session, tables: list[RowQuery], level: str, stop: StopCheck, unread: UnreadReasons
 ) -> Listing:
     """Count and hash the rows of each table, adding up its partitions in any order."""
     counts: dict[str, int] = {}
     hashes: dict[str, int] = {}
     missing = set()
-    for name, row in run_queries(conn, row_hashes.table_queries(conn, flags, level), stop):
+    for name, row in run_queries(conn, tables, stop):
         if isinstance(row, str):
             unread[f"table {name}"] = row
             missing.add(name)

@@ -36,6 +36,9 @@ TABLES_TO_COUNT = """
     FROM dumped d LEFT JOIN dumped root ON d.relispartition AND root.oid = pg_partition_root(d.oid)
     WHERE d.relkind = 'r' AND d.with_rows
     ORDER BY d.relpages, d.oid"""
+PARTITIONS = """
+    SELECT d.name, root.name FROM dumped d JOIN dumped root ON root.oid = pg_partition_root(d.oid)
+    WHERE d.relispartition AND d.relkind = 'r' AND d.with_rows"""
 ANY_SEQUENCE = "SELECT 1 FROM pg_sequence LIMIT 1"
 # A dumped table includes the sequences that it owns, even if the patterns exclude them. The sequence of an
 # identity column is never dumped without its table.
@@ -68,6 +71,11 @@ def table_queries(conn: Session, flags: DumpFlags, level: str) -> list[RowQuery]
         RowQuery(decode_name(name), COUNT % (_hash_sum(level, columns, key), encode_name(table)), pages)
         for name, table, columns, key, pages in _query_dumped(conn, flags, tables)
     ]
+
+
+def partition_roots(conn: Session, flags: DumpFlags) -> dict[str, str]:
+    """Return the table toward which each partition's rows count."""
+    return {decode_name(name): decode_name(root) for name, root in _query_dumped(conn, flags, PARTITIONS)}
 
 
 def sequence_queries(conn: Session, flags: DumpFlags) -> list[RowQuery]:

@@ -207,3 +207,21 @@ def test_a_job_that_the_worker_stopped_leads_to_accepting(shop, emptied, user, c
     else:
         client_for(user).post(f"/jobs/{stopped.pk}/rerun", {"confirm": shop.name, "accept": [LOST]})
     assert_accepted(shop, shop.finish(), "rerun")
+
+
+def test_detached_and_attached_partitions_are_no_loss_of_rows(shop):
+    shop.backup_after("""CREATE TABLE events (n int) PARTITION BY RANGE (n);
+        CREATE TABLE old PARTITION OF events FOR VALUES FROM (1) TO (91);
+        CREATE TABLE recent PARTITION OF events DEFAULT; INSERT INTO events TABLE orders""")
+
+    detached = shop.backup_after("ALTER TABLE events DETACH PARTITION old")
+    assert detached.alarm is None
+    assert completed(shop.restore(detached)).risks is None
+    assert number(shop.server, shop.name, "SELECT count(*) FROM old") == 90
+
+    shop.backup_after("SELECT")
+    attach = "ALTER TABLE events ATTACH PARTITION old FOR VALUES FROM (1) TO (91)"
+    assert shop.backup_after(attach).alarm is None
+    # The detached rows must not make up for those of another table.
+    emptied = shop.backup_after("ALTER TABLE events DETACH PARTITION old; DELETE FROM orders WHERE n > 10")
+    assert emptied.alarm == ["Table public.orders has only 10 rows. It had 100 rows."]
