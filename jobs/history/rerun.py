@@ -27,7 +27,8 @@ class Unconfirmed(ConfirmationRequired):
     """
 
     def __init__(self, row: WritingRow) -> None:
-        what = f'This {row._meta.verbose_name} modifies the database "{row.target_name}" (mode: {row.mode})'
+        job = row._meta.verbose_name
+        what = f'This {job} modifies the database "{row.target_name}" (mode: {row.rerun_mode})'
         advice = f"Confirm by typing that name on the job's page, or use `{command('job rerun --yes')}`."
         super().__init__(what, row.target_name, advice)
 
@@ -44,7 +45,7 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False, accept: Sequen
     row = _find_history_row(job_id, by)
     if row.status in {"pending", "running"}:
         raise Conflict(f"Job {job_id} has not finished. Cancel it or wait for it to finish.")
-    if isinstance(row, WritingRow) and row.mode in DESTRUCTIVE_MODES and not confirmed:
+    if isinstance(row, WritingRow) and row.rerun_mode in DESTRUCTIVE_MODES and not confirmed:
         raise Unconfirmed(row)
     new: UUID = import_string(row.kind.rerun)(row, by=by)
     accepted = accepted_risks(accept)

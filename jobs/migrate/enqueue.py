@@ -103,7 +103,7 @@ def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
     source, target = _saved_endpoint(row, "source"), _saved_endpoint(row, "target")
     dump, restore = row.flags.get("dump", {}), row.flags.get("restore", {})
     staged = row.flags.get("staged") is True
-    order = MigrationOrder(source, target, row.mode, row.target_name, dump, restore, staged)
+    order = MigrationOrder(source, target, row.rerun_mode, row.target_name, dump, restore, staged)
     return enqueue_migration(order, by=by, owner=row.user)
 
 

@@ -174,6 +174,12 @@ class WritingRow(HistoryRow):
         return self.status == Status.FAILED and any(risk.stops for risk in self.found_risks)
 
     @property
+    def rerun_mode(self) -> str:
+        """The mode of a re-run. That of an unfinished migration replaces the copy that it has left."""
+        has_copy = self.mode in ("new", "empty") and not (self.dropped_at or self.undone_at)
+        return "replace" if self.queue == Queue.MIGRATION and self.unfinished and has_copy else self.mode
+
+    @property
     def held_name(self) -> str | None:
         """The name of the loaded database that a stopped job still holds (see `jobs.restore.held`)."""
         if not getattr(self, "held", None) or self.completed_at is None:

@@ -371,9 +371,9 @@ def _describe_job(row: RestoreJob | MigrationJob) -> str:
 
 
 def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
-    kept = "The current database is kept for Undo." if row.mode in ("replace", "refresh") else ""
+    kept = "The current database is kept for Undo." if row.rerun_mode in ("replace", "refresh") else ""
     target = _qualified_name(row.target_name, row)
-    how = "without a new preview" if row.mode == REPAIR else f"restore mode: {row.mode}"
+    how = "without a new preview" if row.mode == REPAIR else f"restore mode: {row.rerun_mode}"
     return Confirmation(
         title=f"Re-run the {_describe_job(row)}",
         word=row.target_name,

@@ -8,6 +8,7 @@ import psycopg
 import pytest
 from django.db import connection
 from django.db.models.functions import Now
+from django.urls import reverse
 
 from dashboard.events.hub import _parse_event
 from dashboard.events.mailbox import StreamMessage
@@ -16,7 +17,7 @@ from dashboard.monitoring.metrics import render_metrics
 from jobs.history.feed.filters import FeedFilter
 from jobs.history.feed.querysets import select_matching
 from jobs.migrate.enqueue import MigrationOrder
-from jobs.models import Notification, NotificationTarget, RestoreJob
+from jobs.models import MigrationJob, Notification, NotificationTarget, RestoreJob
 from jobs.notifications import outbox
 from jobs.queue import notify
 from jobs.requests.approval import check_order
@@ -166,3 +167,22 @@ def test_rows_querysets_and_sql_agree_on_what_is_unfinished(user):
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT id FROM restore_jobs AS job WHERE {unfinished_sql('job')}")
         assert {pk for (pk,) in cursor.fetchall()} == expected
+
+
+def test_rerun_of_an_unfinished_migration_replaces_its_copy_once_that_is_confirmed(
+    restores, source, order, user, call, client, monkeypatch
+):
+    with monkeypatch.context() as patch:
+        before(patch, apply, "_require_complete", lambda *_: execute(source, LATE_ORDER))
+        row = completed(restores.migrate(order))
+    rerun = ("rerun_job", str(row.pk), "--user", user.username)
+
+    assert call(*rerun).code == 2
+    client.force_login(user)
+    page = client.get(reverse("admin:jobs_migrationjob_again", args=[row.pk])).text
+    assert "The current database is kept for Undo." in page
+    assert call(*rerun, "--yes").code == 0
+    restores.run("migration").join(120)
+
+    assert not completed(MigrationJob.objects.latest("created_at")).unfinished
+    assert number(source.server, row.target_name, "SELECT count(*) FROM orders") == 51
