@@ -237,7 +237,8 @@ def _comparable_rows(now: Fingerprint, last: Fingerprint | None) -> Listing | No
     """Return a backup's row counts, in which attaching or detaching a partition since `last` is no loss."""
     if last is None or ROWS not in now.kinds:
         return now.kinds.get(ROWS)
-    listing, counts = now.kinds[ROWS], now.rows
+    listing = now.kinds[ROWS]
+    counts = now.rows
     named = dict(listing.named)
     for partition, root in last.partitions.items():
         if partition in counts and root in counts:  # It has its own count now.

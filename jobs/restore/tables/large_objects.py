@@ -30,7 +30,10 @@ def missing_large_objects(session: Session, journal: Journal, source: Toc) -> It
     """Yield a warning for each column that refers to some. Call this before the restore's commit."""
     if not any(entry.kind in LARGE_OBJECTS for entry in source.entries):
         return
-    for live in filter(None, (LiveTable.find(session, table) for table in journal.tables)):
+    for table in journal.tables:
+        live = LiveTable.find(session, table)
+        if live is None:
+            continue
         for (column,) in session.execute(OID_COLUMNS, [live.table.oid]).fetchall():
             with suspended(session, [live.table], FORCED_ROW_SECURITY):
                 lacking = session.execute(LACKING.format(table=live.source, column=sql.Identifier(column)))
