@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 import psycopg
 
 from jobs.restore.access_check.compare import Comparison, resolve_roles
-from jobs.restore.access_check.live import OWN_ROLES, read_access, read_privileges, read_roles
+from jobs.restore.access_check.live import OWN_ROLES, add_database, read_access, read_privileges, read_roles
 from jobs.restore.access_check.model import PUBLIC_SCHEMA, DatabaseAccess
 from jobs.restore.access_check.recorded import RecordedAccess
 from jobs.restore.access_check.report import access_warnings
@@ -23,7 +23,6 @@ from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.summaries import ACCESS_PREFIX
 from pgbr.postgres.client.errors import PgToolsError, QueryFailed
-from pgbr.postgres.database_settings import read_settings
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.toc import major_of
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -61,7 +60,8 @@ class AccessCheck:
         self._recorded = RecordedAccess()
         self._before, self._after = DatabaseAccess(), DatabaseAccess()
         self._error = ""
-        self._policy_error = ""  # why only the target's privileges could be read
+        self._lacks_policies = False  # Only the target's privileges could be read.
+        self._gaps: list[str] = []  # the warnings about what the check could not read
 
     def before_load(self) -> None:
         if not self._is_needed:
@@ -78,8 +78,13 @@ class AccessCheck:
         if self._spec.via_swap and self._spec.mode != "new":
             self._read_target()
         with self._recording_errors():
-            self._after = self._read(restored)
+            with cancellable_session(self._loader.lock, restored, self._loader.control) as session:
+                self._after = read_access(session)
             self._after.adopt_spelling(self._before)
+        if self._lacks_policies:  # Assume that they are unchanged, so that the privileges are still compared.
+            for policies in self._after.policies.values():
+                for policy in policies.values():
+                    self._before.add_policy(policy)
 
     def limit_to(self, replaced: Collection[RelationKey]) -> None:
         """Leave out the target's tables that a table restore does not replace.
@@ -103,28 +108,19 @@ class AccessCheck:
     def _compare(self, restored: str) -> list[str]:
         lock, flags = self._loader.lock, self._loader.flags
         # A refreshed database gets the target's owner and grants only in the swap.
-        self._add_database(self._after, lock.name if self._is_refresh else restored)
+        add_database(lock.any_session, self._after, lock.name if self._is_refresh else restored)
         roles = read_roles(lock.any_session)
         ((login, user),) = lock.any_session.execute(OWN_ROLES)
-        try:
-            source_roles, unread = self._read_source_roles(), []
-        except (JobFailed, PgToolsError, StoreError) as error:
-            source_roles, unread = None, [f"{ONLY_TARGET_LOGINS} {first_line(error)}"]
-        if self._policy_error:  # Assume that they are unchanged, so that the privileges are still compared.
-            unread.append(f"{DID_NOT_FINISH} {self._policy_error}")
-            for policies in self._after.policies.values():
-                for policy in policies.values():
-                    self._before.add_policy(policy)
+        source_roles = self._read_source_roles() or roles
         comparison = Comparison(
             self._after,
             self._before,
             self._read_source(),
             resolve_roles(roles),
-            resolve_roles(source_roles or roles),
+            resolve_roles(source_roles),
             own_roles={login, user, flags.role},
             is_refresh=self._is_refresh,
         )
-        comparison.run()
         self._loader.control.risks.discard(GAINED, LOST)  # They were only predicted.
         if self._is_refresh:  # Its options are not the user's choice.
             flags = RestoreFlags()
@@ -135,10 +131,11 @@ class AccessCheck:
             self._record_risks(comparison, flags)
         if self._is_refresh and any(risk.stops for risk in self._loader.control.risks.found.values()):
             self._loader.warnings[:0] = warnings  # The advice of a stopped refresh needs their statements.
-        return [*warnings, *unread]
+        return [*warnings, *self._gaps]
 
     def _record_risks(self, comparison: Comparison, flags: RestoreFlags) -> None:
-        risks, name = self._loader.control.risks, self._loader.lock.name
+        risks = self._loader.control.risks
+        name = self._loader.lock.name
         damage = wrong_access(comparison, flags, name)
         for risk in changed_access(comparison, name):
             if self._spec.via_swap or risk.name in risks.accepted:
@@ -148,22 +145,17 @@ class AccessCheck:
         risks.add(*as_damage(damage))
 
     def _read_target(self) -> None:
-        lock, control = self._loader.lock, self._loader.control
+        lock = self._loader.lock
+        control = self._loader.control
         with self._recording_errors(), cancellable_session(lock, lock.name, control) as session:
             try:
                 self._before = read_access(session)
             except QueryFailed as error:
                 control.check()
-                self._before, self._policy_error = read_privileges(session), first_line(error)
-            self._add_database(self._before, lock.name)
-
-    def _read(self, name: str) -> DatabaseAccess:
-        with cancellable_session(self._loader.lock, name, self._loader.control) as session:
-            return read_access(session)
-
-    def _add_database(self, access: DatabaseAccess, name: str) -> None:
-        if settings := read_settings(self._loader.lock.any_session, name):
-            access.add_database(settings)
+                self._before = read_privileges(session)
+                self._lacks_policies = True
+                self._gaps.append(f"{DID_NOT_FINISH} {first_line(error)}")
+            add_database(lock.any_session, self._before, lock.name)
 
     def _read_source(self) -> DatabaseAccess:
         contents, settings = self._loader.contents, self._source.settings
@@ -180,10 +172,14 @@ class AccessCheck:
         return source
 
     def _read_source_roles(self) -> SavedRoles | None:
-        """Return the source's roles, or None if they were not saved."""
+        """Return the source's roles, or None if they were not saved or cannot be read."""
         if self._source.globals_sql is None:
             return None
-        saved = parse_roles(self._source.globals_sql())
+        try:
+            saved = parse_roles(self._source.globals_sql())
+        except (JobFailed, PgToolsError, StoreError) as error:
+            self._gaps.append(f"{ONLY_TARGET_LOGINS} {first_line(error)}")
+            return None
         return saved if saved.roles else None
 
     @contextmanager

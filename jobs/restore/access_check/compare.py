@@ -102,7 +102,7 @@ class Comparison:
     losses: list[Change] = field(default_factory=list)
     gains: list[Change] = field(default_factory=list)
 
-    def run(self) -> None:
+    def __post_init__(self) -> None:
         """Fill in `losses` and `gains`, evaluating each distinct combination of rules once."""
         groups = defaultdict(list)
         for name, actual in sorted(self.after.objects.items()):

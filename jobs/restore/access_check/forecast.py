@@ -35,7 +35,8 @@ def forecast_access(
 ) -> list[FoundRisk]:
     """Return the risks of a restore that replaces the target, or recreates its objects in `scope`."""
     try:
-        before, roles = read_access(inside), read_roles(inside)
+        before = read_access(inside)
+        roles = read_roles(inside)
         settings = read_settings(inside, facts.name)
     except QueryFailed:  # For example, a table is locked.
         return []
@@ -49,7 +50,6 @@ def forecast_access(
         roles.memberships[membership.member, membership.group] = membership
     logins = resolve_roles(roles)
     comparison = Comparison(after, before, DatabaseAccess(), logins, logins, {facts.user, flags.role})
-    comparison.run()
     return changed_access(comparison, facts.name)
 
 
@@ -73,14 +73,12 @@ def _predict(
     after.columns = {name: [] for name in after.tables}
     for entry in scope.entries:
         name = Name(entry.schema, entry.name)
-        if entry.kind == "TABLE" and name in after.columns and _has_column_grants(name, before, after):
+        if entry.kind != "TABLE" or name not in after.columns:
+            continue
+        if any(right.column for _, right in before.objects[name].grants | after.objects[name].grants):
             after.columns[name] = [column.name for column in columns_of(scope, entry)]
     for view, option in before.view_options:  # A view in a cycle gets its options from a later entry.
         if any(option in entry.definition and view.item in entry.name for entry in scope.entries):
             after.view_options.add((view, option))
     after.adopt_spelling(before)
     return after
-
-
-def _has_column_grants(table: Name, *sides: DatabaseAccess) -> bool:
-    return any(right.column for side in sides for _, right in side.objects[table].grants)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from jobs.restore.access_check.model import PRIVILEGES, DatabaseAccess, Name, Policy, Right, Rules
 from pgbr.postgres.client.connection.session import Session, read_only_transaction, read_rows
+from pgbr.postgres.database_settings import read_settings
 from pgbr.postgres.dumpfiles.script.default_privileges import read_default_privileges
 from pgbr.postgres.introspect.server_roles import inspect_roles
 from pgbr.postgres.restore.saved_roles import Membership, SavedRole, SavedRoles
@@ -111,6 +112,12 @@ def read_privileges(session: Session) -> DatabaseAccess:
             elif secured:
                 access.definers.add(name)
     return access
+
+
+def add_database(session: Session, access: DatabaseAccess, name: str) -> None:
+    """Add the rules of the database `name` itself to `access`, if it exists."""
+    if settings := read_settings(session, name):
+        access.add_database(settings)
 
 
 def read_policies(session: Session) -> list[Policy]:

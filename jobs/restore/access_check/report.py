@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from functools import partial
 
 from jobs.restore.access_check.compare import Change, Comparison
@@ -42,21 +42,21 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         else:
             losses.append(loss)
     if losses:
-        lines = [f'{format_names(_logins(losses))} lost access in "{database}".']
-        missing = _logins(losses) - found.roles.logins
+        lines = [f'{format_names(logins_in(losses))} lost access in "{database}".']
+        missing = logins_in(losses) - found.roles.logins
         if missing:
             names = join_names(sorted(missing), len(missing))
             lines.append(f"- {names}: no such login on this server. The statements below set no password.")
-        lines += describe_changes(losses, missing, NO_ROWS)
+        lines += [f"- {phrase}." for phrase in describe_changes(losses, NO_ROWS, missing)]
         yield _warning(lines, "To give it back,", statements().give_back(losses), CHANGE_TABLES)
     if requested:
         yield escape_controls(
-            f'{ACCESS_PREFIX}{format_names(_logins(requested))} lost access in "{database}", because '
+            f'{ACCESS_PREFIX}{format_names(logins_in(requested))} lost access in "{database}", because '
             "the job's options leave out owners, privileges or policies."
         )
     if found.gains:
-        lines = [f'{format_names(_logins(found.gains))} gained access in "{database}".']
-        lines += describe_changes(found.gains, set(), HIDDEN_ROWS)
+        lines = [f'{format_names(logins_in(found.gains))} gained access in "{database}".']
+        lines += [f"- {phrase}." for phrase in describe_changes(found.gains, HIDDEN_ROWS)]
         yield _warning(lines, "To take it away,", statements().take_away(found.gains), CHANGE_TABLES)
     reowned = found.reowned_definers()
     if reowned:
@@ -126,12 +126,12 @@ def is_requested(loss: Change, flags: RestoreFlags) -> bool:
     return not flags.restores_privileges
 
 
-def _logins(changes: list[Change]) -> set[str]:
+def logins_in(changes: list[Change]) -> set[str]:
     return set().union(*(change.logins for change in changes))
 
 
-def describe_changes(changes: list[Change], skipped: set[str], about_rows: str) -> list[str]:
-    """Return one line for each set of logins with the same changes."""
+def describe_changes(changes: list[Change], about_rows: str, skipped: Set[str] = frozenset()) -> list[str]:
+    """Return one phrase for each set of logins with the same changes."""
     by_login = defaultdict(list)
     for change in changes:
         for login in change.logins - skipped:
@@ -139,7 +139,7 @@ def describe_changes(changes: list[Change], skipped: set[str], about_rows: str) 
     by_text = defaultdict(list)
     for login, own in sorted(by_login.items()):
         by_text["; ".join(_phrases(own, about_rows))].append(login)
-    return [f"- {join_names(logins, len(logins))}: {text}." for text, logins in by_text.items()]
+    return [f"{join_names(logins, len(logins))}: {text}" for text, logins in by_text.items()]
 
 
 def _describe_definers(found: Comparison, names: list[Name], expected: DatabaseAccess) -> list[str]:

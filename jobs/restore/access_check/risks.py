@@ -6,7 +6,8 @@ Only a target that has tables is in use, and can lose or gain access. Any other 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
+from itertools import chain
 
 from jobs.restore.access_check.compare import Change, Comparison
 from jobs.restore.access_check.model import Policy
@@ -16,15 +17,18 @@ from jobs.restore.access_check.report import (
     describe_changes,
     describe_default,
     is_requested,
+    logins_in,
 )
 from jobs.risks.found import FoundRisk
 from pgbr.logs import escape_controls
+from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, join_first
 
-GAINED, LOST, DIFFERS = "access-gained", "access-lost", "access-differs"
+GAINED = "access-gained"
+LOST = "access-lost"
+DIFFERS = "access-differs"
 MAX_DETAILS = 5
-NO_LONGER = "will no longer get"
 IN_REFRESH = "To keep the current access, end the refresh SQL with the statements on the job's page."
 
 
@@ -32,73 +36,71 @@ IN_REFRESH = "To keep the current access, end the refresh SQL with the statement
 class _Evidence:
     """The gains or the losses of access: a phrase for each, and the logins and objects concerned."""
 
-    about_rows: str
-    details: list[str] = field(default_factory=list)
-    objects: set[str] = field(default_factory=set)
+    details: list[str]
+    objects: set[str]
 
-    def add_changes(self, changes: list[Change]) -> None:
-        lines = describe_changes(changes, set(), self.about_rows)
-        self.details += [line.removeprefix("- ").removesuffix(".") for line in lines]
-        for change in changes:
-            self.objects.update(change.logins)
+    @classmethod
+    def of(cls, changes: list[Change], about_rows: str) -> _Evidence:
+        return cls(describe_changes(changes, about_rows), logins_in(changes))
 
     def add(self, what: str, objects: Iterable[object]) -> None:
         if names := sorted(map(str, objects)):
             self.details.append(f"{what} {format_names(names)}")
             self.objects.update(names)
 
-    def as_risks(self, name: str, title: str) -> Iterator[FoundRisk]:
+    def as_risks(self, name: str, title: str, remedy: str = "") -> Iterator[FoundRisk]:
         if self.details:
             message = escape_controls(f"{title}: {join_first(self.details, MAX_DETAILS, '; ')}.")
-            yield FoundRisk(name, message, sorted(self.objects))
+            yield FoundRisk(name, message, sorted(self.objects), remedy=remedy)
 
 
 def changed_access(found: Comparison, database: str) -> list[FoundRisk]:
     """Return the risks for the access that logins gain or lose to objects that the target has now."""
     if not found.before.tables:
         return []
-    gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
-    gained.add_changes([change for change in found.gains if _has_existed(change, found)])
-    lost.add_changes([change for change in found.losses if _has_existed(change, found)])
+    gained = _Evidence.of([gain for gain in found.gains if _has_existed(gain, found)], HIDDEN_ROWS)
+    lost = _Evidence.of([loss for loss in found.losses if _has_existed(loss, found)], NO_ROWS)
     gained.add("another role runs", found.reowned_definers())
     gained.add("these views lose a security option:", {view for view, _ in found.lost_view_options()})
     wider, narrower = _sort_policies(found)
     gained.add("more rows may be visible, because these policies differ:", wider)
     lost.add("fewer rows are visible, because these policies differ:", narrower)
     if not found.is_refresh:  # A refresh copies the target's default privileges.
-        _add_defaults(found, gained, lost)
-    risks = [
-        *gained.as_risks(GAINED, f'Logins gain access in "{database}"'),
-        *lost.as_risks(LOST, f'Logins lose access in "{database}"'),
+        for default, is_gain in _changed_defaults(found):
+            evidence = gained if is_gain else lost
+            verb = "will get" if is_gain else "will no longer get"
+            evidence.details.append(describe_default(default, verb))
+    remedy = IN_REFRESH if found.is_refresh else ""
+    return [
+        *gained.as_risks(GAINED, f'Logins gain access in "{database}"', remedy),
+        *lost.as_risks(LOST, f'Logins lose access in "{database}"', remedy),
     ]
-    return [replace(risk, remedy=IN_REFRESH) for risk in risks] if found.is_refresh else risks
 
 
-def _add_defaults(found: Comparison, gained: _Evidence, lost: _Evidence) -> None:
+def _changed_defaults(found: Comparison) -> Iterator[tuple[DefaultPrivilege, bool]]:
+    """Yield each default that begins or ends, and whether its grantee gains by that. One can also revoke."""
     for default in found.gained_defaults():
-        evidence = gained if default.added else lost
-        evidence.details.append(describe_default(default, "will get" if default.added else NO_LONGER))
+        yield default, default.added
     for default in found.lost_defaults():
-        evidence = lost if default.added else gained
-        evidence.details.append(describe_default(default, NO_LONGER if default.added else "will get"))
+        yield default, not default.added
 
 
 def wrong_access(found: Comparison, flags: RestoreFlags, database: str) -> list[FoundRisk]:
     """Return the risk for added objects to which logins have other access than the options ask for."""
     if not found.before.tables and (found.is_refresh or not _asks_for_exact_copy(flags)):
         return []
-    gained, lost = _Evidence(HIDDEN_ROWS), _Evidence(NO_ROWS)
+    gains = []
     # A refresh gives new objects to the target's own roles on purpose.
     if flags.restores_privileges and flags.wants_owners and not found.is_refresh:
-        gained.add_changes([change for change in found.gains if not _has_existed(change, found)])
+        gains = [gain for gain in found.gains if not _has_existed(gain, found)]
     losses = []
     for loss in found.losses:
         if loss.logins & found.roles.logins and not (_has_existed(loss, found) or is_requested(loss, flags)):
             losses.append(loss)
-    lost.add_changes(losses)
+    where = f'the new objects in "{database}"'
     return [
-        *gained.as_risks(DIFFERS, f'Logins have too much access to the new objects in "{database}"'),
-        *lost.as_risks(DIFFERS, f'Logins lack access to the new objects in "{database}"'),
+        *_Evidence.of(gains, HIDDEN_ROWS).as_risks(DIFFERS, f"Logins have too much access to {where}"),
+        *_Evidence.of(losses, NO_ROWS).as_risks(DIFFERS, f"Logins lack access to {where}"),
     ]
 
 
@@ -112,7 +114,7 @@ def as_damage(risks: list[FoundRisk]) -> list[FoundRisk]:
     """Return one risk for differences that the job has caused and cannot prevent, or none."""
     if not risks:
         return []
-    objects = sorted({name for risk in risks for name in risk.objects})
+    objects = sorted(set(chain.from_iterable(risk.objects for risk in risks)))
     return [FoundRisk(DIFFERS, " ".join(risk.message for risk in risks), objects)]
 
 

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from jobs.restore.access_check.compare import Comparison, resolve_roles
-from jobs.restore.access_check.live import OWN_ROLES, read_access, read_roles
+from jobs.restore.access_check.live import OWN_ROLES, add_database, read_access, read_roles
 from jobs.restore.access_check.model import DatabaseAccess
 from jobs.restore.access_check.report import access_warnings
 from jobs.restore.access_check.risks import changed_access
 from jobs.restore.target_server.lock import TargetLock
 from jobs.risks.found import FoundRisk
-from pgbr.postgres.database_settings import read_settings
 from pgbr.postgres.restore.flags import RestoreFlags
 
 
@@ -19,8 +18,10 @@ class SwappedAccess:
     """The access in the locked target, and in the database `incoming`. Reading it raises `PgToolsError`."""
 
     def __init__(self, lock: TargetLock, incoming: str, flags: RestoreFlags) -> None:
-        self._lock, self._flags = lock, flags
-        self._live, self._incoming = self._read(lock.name), self._read(incoming)
+        self._lock = lock
+        self._flags = flags
+        self._live = self._read(lock.name)
+        self._incoming = self._read(incoming)
         self._incoming.adopt_spelling(self._live)
         self._roles = resolve_roles(read_roles(lock.any_session))
         ((self._login, self._user),) = lock.any_session.execute(OWN_ROLES)
@@ -41,13 +42,10 @@ class SwappedAccess:
 
     def _compare(self, before: DatabaseAccess, after: DatabaseAccess) -> Comparison:
         own_roles = {self._login, self._user, self._flags.role}
-        comparison = Comparison(after, before, after, self._roles, self._roles, own_roles)
-        comparison.run()
-        return comparison
+        return Comparison(after, before, after, self._roles, self._roles, own_roles)
 
     def _read(self, name: str) -> DatabaseAccess:
         with self._lock.open_session(name) as session:
             access = read_access(session)
-        if settings := read_settings(self._lock.any_session, name):
-            access.add_database(settings)
+        add_database(self._lock.any_session, access, name)
         return access

@@ -13,7 +13,8 @@ from pgbr.postgres.introspect.live_tables import has_rows, list_tables
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.util.text import format_names
 
-ROWS_MISSING, REPLICATION_STOPS = "rows-missing", "replication-stops"
+ROWS_MISSING = "rows-missing"
+REPLICATION_STOPS = "replication-stops"
 
 
 def excluded_tables(inside: Session, toc: Toc | None, patterns: list[str]) -> Iterator[str]:

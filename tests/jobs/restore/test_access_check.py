@@ -206,6 +206,8 @@ def test_default_privileges_changed_after_the_backup_are_reported(cli, shop):
         {alter} IN SCHEMA "Sales; EU" GRANT SELECT ON TABLES TO {AUDITOR}""")
     expected = run(shop.server, defaults, shop.name)
     shop.execute(f"CREATE SCHEMA later; {alter} IN SCHEMA later GRANT SELECT ON TABLES TO web")
+    error = cli.fails(backup, shop, "--mode=replace")
+    assert 'Prüfer "1" x will no longer get SELECT on the tables that owners creates in Sales; EU' in error
     warnings = cli.succeeds(backup, shop, "--mode=replace", ACCEPT)
     assert run(shop.server, defaults, shop.name) != expected
     follow(shop, warnings)
