@@ -138,7 +138,7 @@ def list_jobs(session: Session) -> dict[tuple[int, int], dict[str, Any]]:
 
 def settle_jobs(session: Session, plan: CronPlan, target: str, jobs: list[dict[str, Any]]) -> list[str]:
     """Deactivate the restored `jobs` unless the target is their source, and return warnings."""
-    warnings = []
+    warnings: list[str] = []
     if missing := {job["username"] for job in jobs if not job["has_role"]}:
         warnings.append(
             StepLeft(
