@@ -1,5 +1,6 @@
 """The operations on existing jobs: cancel, re-run, undo, redo, drop the previous data and switch over."""
 
+from collections.abc import Callable
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -97,33 +98,13 @@ def rerun_job(request: HttpRequest, id: UUID, body: RerunRequest) -> JsonRespons
 @router.post("/jobs/{id}/undo", response=UndoableJob, url_name="undo-job")
 def undo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     """Bring back what a restore, migration or repair replaced, and keep its data. Answers when done."""
-    user = caller(request)
-    row = _find_undoable(user, id)
-    require_confirmation(body.confirm, row.target_name)
-    operations.undo(
-        row,
-        by=user,
-        skip_conflicts=body.skip_conflicts,
-        keep_columns=body.options.keep_columns,
-        accept=body.accept,
-    )
-    return _describe(user, row)
+    return _reverse(request, id, body, operations.undo)
 
 
 @router.post("/jobs/{id}/redo", response=UndoableJob, url_name="redo-job")
 def redo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     """Reverse an undo. Answers when done."""
-    user = caller(request)
-    row = _find_undoable(user, id)
-    require_confirmation(body.confirm, row.target_name)
-    operations.redo(
-        row,
-        by=user,
-        skip_conflicts=body.skip_conflicts,
-        keep_columns=body.options.keep_columns,
-        accept=body.accept,
-    )
-    return _describe(user, row)
+    return _reverse(request, id, body, operations.redo)
 
 
 @router.post("/jobs/{id}/drop-previous", response=UndoableJob, url_name="drop-previous")
@@ -150,6 +131,15 @@ def switch_over(request: HttpRequest, id: UUID, body: SwitchOverRequest) -> Json
     except switching.RoleRefused as error:
         raise Conflict(f"{error} Give the role's `password`, or set `use_target_role`.") from error
     return JsonResponse(done.as_dict())
+
+
+def _reverse(request: HttpRequest, job_id: UUID, body: UndoRequest, run: Callable[..., None]) -> JsonResponse:
+    user = caller(request)
+    row = _find_undoable(user, job_id)
+    require_confirmation(body.confirm, row.target_name)
+    keep_columns = body.options.keep_columns
+    run(row, by=user, skip_conflicts=body.skip_conflicts, keep_columns=keep_columns, accept=body.accept)
+    return _describe(user, row)
 
 
 def _find_undoable(user: User, job_id: UUID) -> TargetJob:
