@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from argparse import SUPPRESS, Action, ArgumentParser, HelpFormatter
 from typing import Any, NoReturn
 
@@ -41,20 +42,21 @@ class _Documented(BaseCommand):
             if entry.waits and subcommand == entry.name:
                 _wait_by_default(parser)
             _add_short_help(parser, entry)
-        if "--url" in parser._option_string_actions:
-            _suggest_url_option(parser)
+        _add_advice_to_errors(parser)
         return parser
 
 
-def _suggest_url_option(parser: ArgumentParser) -> None:
-    """Make a usage error that quotes a connection string name the option that accepts one."""
-    from pgbr.postgres.client.connection.user_input import is_connection_string
-
-    fail = parser.error
+def _add_advice_to_errors(parser: ArgumentParser) -> None:
+    """Say what to do with a stray argument: a connection string, or a second pattern after one option."""
+    fail, options = parser.error, parser._option_string_actions
 
     def error(message: str) -> NoReturn:
-        if is_connection_string(message):
+        from pgbr.postgres.client.connection.user_input import is_connection_string
+
+        if "--url" in options and is_connection_string(message):
             message += "\nTo give a connection string, pass `--url -` and write it to stdin."
+        elif "--exclude-table" in options and re.match("unrecognized arguments: [^-]", message):
+            message += "\nTo select several tables, repeat the option: `--table orders --table items`."
         fail(message)
 
     parser.error = error  # type: ignore[method-assign]
