@@ -77,7 +77,7 @@ MAY_BE_UNSCRUBBED = "The data from before the refresh may hold values that were 
 log = logging.getLogger(__name__)
 
 
-class TargetBusy(ServiceError):
+class TargetBusy(Conflict):
     """A job, an Undo, a Redo or a drop is working on the target."""
 
 

@@ -57,6 +57,9 @@ AND a.usename = session_user AND a.state LIKE 'idle%%'
 AND a.state_change < pg_catalog.clock_timestamp() - pg_catalog.make_interval(secs => %s)
 """
 DATABASE_OID = "SELECT oid::bigint FROM pg_catalog.pg_database WHERE datname = %s"
+SET_NAME = "SELECT pg_catalog.set_config('application_name', %s, false)"
+# A session takes a finished job's name only with its lock, because the holder terminates others of that name.
+WAITING_NAME = "pgbr"
 PROBE_SECONDS = 5.0
 # A live lock holder sends a query every PROBE_SECONDS, so one that is idle for this long is terminated. If
 # its host has vanished, the server's operating system would take hours to close the connection.
@@ -300,8 +303,9 @@ def _lock_both(lock: TargetLock, control: JobControl) -> None:
             reserved.append(session.info.dbname)
         return bool(taken)
 
+    first_name = WAITING_NAME if lock.job_finished else lock.application_name
     lock.session = maintenance.connect_maintenance(
-        lock.conninfo, lock.name, lock.folder, lock.application_name, lock.session_group.add, occupy
+        lock.conninfo, lock.name, lock.folder, first_name, lock.session_group.add, occupy
     )
     if lock.session is None and reserved:
         raise HandBack(
@@ -313,7 +317,7 @@ def _lock_both(lock: TargetLock, control: JobControl) -> None:
         _lock_or_requeue(lock, lock.session, lock_key(lock.name), anywhere=True)
         if lock.database_oid(lock.name) is None:
             return
-    lock.inside = _connect_to_target(lock)
+    lock.inside = _connect_to_target(lock, lock.application_name if lock.session else first_name)
     if lock.inside is not None:
         if lock.session is None:
             _take_over_job(lock, lock.inside, control)
@@ -327,6 +331,7 @@ def _take_over_job(lock: TargetLock, session: Session, control: JobControl) -> N
         with as_login_role(session):
             session.execute(TERMINATE_SILENT_HOLDER, [key, MAX_UNDO_IDLE_SECONDS])
         _lock_or_requeue(lock, session, key, "is being undone, redone or cleaned up in", anywhere=True)
+        session.execute(SET_NAME, [lock.application_name])
     sessions.terminate_own_sessions(session, lock.application_name, control.confirm_claim)
 
 
@@ -342,10 +347,10 @@ def _evict_orphans(lock: TargetLock, control: JobControl) -> None:
             sessions.terminate_applications(lock.inside, lock.name, writers)
 
 
-def _connect_to_target(lock: TargetLock) -> Session | None:
+def _connect_to_target(lock: TargetLock, application_name: str) -> Session | None:
     try:
         conninfo = lock.conninfo.replace_database(lock.name)
-        return sessions.connect_direct(conninfo, lock.folder, lock.application_name, lock.session_group.add)
+        return sessions.connect_direct(conninfo, lock.folder, application_name, lock.session_group.add)
     except ConnectionFailed:
         if lock.session is None:
             raise
