@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from jobs.kinds import REFRESH
@@ -11,9 +10,9 @@ from jobs.restore.access_check.swapped import SwappedAccess
 from jobs.restore.preflight.live_state import replication_risks
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.undo_state import TargetJob, UndoAction, restore_options
-from jobs.risks.found import RisksNotAccepted
+from jobs.risks.found import FoundRisk, RisksNotAccepted
 from jobs.runtime.summaries import warnings_of
-from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.postgres.introspect.target import inspect_target
 from pgbr.postgres.restore.flags import RestoreFlags
 
@@ -24,12 +23,16 @@ def require_accepted(lock: TargetLock, row: TargetJob, action: UndoAction, accep
     Reversing or repeating what the job itself did to logins' access is the purpose, and no risk.
     """
     risks = list(replication_risks(inspect_target(lock.any_session, None, lock.name), via_swap=True))
-    # Undo must work even if a database accepts no connections, as the one that a refresh keeps.
-    with suppress(PgToolsError):
+    try:
         flags = RestoreFlags() if row.mode == REFRESH else RestoreFlags.from_dict(restore_options(row))
         access = SwappedAccess(lock, row.kept_name or "", flags)
         if not access.is_reported(warnings_of(row), is_undo=action == "undo"):
             remedy = "Make the privileges and policies of both databases the same first."
             risks += [replace(risk, remedy=remedy) for risk in access.risks()]
+    except ConnectionFailed:
+        pass  # Undo must work even if a database accepts no connections, as the one that a refresh keeps.
+    except PgToolsError as error:
+        message = f"pgbr could not compare the access in both databases: {str(error).rstrip('.')}."
+        risks.append(FoundRisk("access-gained", message, remedy="Try again when no table is locked."))
     if any(risk.name not in accepted for risk in risks):
         raise RisksNotAccepted([replace(risk, accepted=risk.name in accepted) for risk in risks])

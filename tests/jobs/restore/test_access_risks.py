@@ -135,6 +135,16 @@ def test_undo_stops_at_a_later_revocation_but_not_at_what_the_job_changed(cli, s
     assert can_read(shop, "web")
 
 
+def test_undo_stops_if_a_locked_table_hides_its_policy(cli, shop):
+    shop.execute("CREATE TABLE guarded (id int); CREATE POLICY own ON guarded USING (id > 0)")
+    row = cli.run(cli.backup(shop), shop)
+    shop.execute(REVOKE)
+    with shop.connect() as migration, migration.transaction():
+        migration.execute("LOCK TABLE guarded")
+        assert "--accept access-gained" in undo(cli, row).err
+    assert not can_read(shop, "web")
+
+
 def test_undo_page_offers_to_accept_the_risk(cli, shop, client, user):
     row = cli.run(cli.backup(shop), shop)
     shop.execute(REVOKE)
