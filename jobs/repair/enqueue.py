@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -177,6 +177,7 @@ def check_target(
     identifier = facts.system_identifier
     for one in _data_sources(source):
         findings += check_scrubbed_target(conninfo, name, identifier, inside, folder, read, one)
+    findings += _check_other_databases(order, identifier)
     if isinstance(source, Transactions) and not is_blocked(findings):
         try:
             for transaction_id in source.first_and_last:
@@ -189,6 +190,15 @@ def check_target(
                 )
             findings.append(Finding("stop", str(error), remedy=remedy))
     return facts, findings
+
+
+def _check_other_databases(order: RepairOrder, identifier: str) -> Iterator[Finding]:
+    """Warn of a backup of another database. A clone has the target's system identifier and name."""
+    for backup in order.source.backups:
+        origin = DataSource.of_backup(backup)
+        is_same_server = origin.system_identifier == identifier or origin.database_id == order.database.id
+        if not (is_same_server and origin.name in ("", order.target_name)):
+            yield Finding("warn", f'The backup is of another database, "{backup.database_name}"')
 
 
 def _data_sources(source: Source) -> set[DataSource]:

@@ -109,6 +109,7 @@ class _Run:
     changes: Changes | None = None
     origins: list[Origin] = field(default_factory=list)
     shown: list[Sample] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     is_stored: bool | None = None
     has_previewed_rows: bool = False
     later_wal: LaterWal | None = None
@@ -166,6 +167,7 @@ class _Run:
             )
         if blockers := blocking_findings(record_risks(findings, self.control.risks)):
             raise JobFailed(" ".join(finding.text for finding in blockers))
+        self.warnings = [one.text for one in findings if one.level == "warn" and not one.risk]
         if self.order.mode != PREVIEW:
             self.control.risks.decide()
         read(partial(stored.require_reliable_preview, self.order.preview_id))
@@ -295,7 +297,7 @@ class _Run:
     def _result(self, report: RepairReport, warnings: list[str]) -> dict[str, Any]:
         """Return the history columns with the job's counts and warnings, and record its risks."""
         self.control.risks.add(*report.merged_risks)
-        warnings = [*report.warnings, *warnings]
+        warnings = [*self.warnings, *report.warnings, *warnings]
         if isinstance(self.order.source, Transactions) and report.left_out:
             warnings.append(f"{_describe_split(self.order.source, report)} {advice_for_rest(self.row)}")
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None

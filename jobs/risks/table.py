@@ -204,6 +204,14 @@ _ROWS = (
         "If the duplicates are gone, leave the table out with `--keep-table`.",
     ),
     Risk(
+        "likely-duplicates",
+        Effect.STOPS,
+        "Rows that would come back resemble inserted rows that the repair leaves in place, as after an "
+        "update of a key, or of a table without one.",
+        "If the mistake wrote those, revert them too, in a period with `--only deleted,updated,inserted`. If "
+        "they are meant to replace the old rows, leave those out with `--where`.",
+    ),
+    Risk(
         "migration-records",
         Effect.STOPS,
         "The repair would change the records of schema migrations, but it does not revert their definitions.",
@@ -222,12 +230,6 @@ _ROWS = (
         "The application must rebuild the tree. Until then, a node can seem to have another's children.",
     ),
     Risk(
-        "likely-duplicates",
-        Effect.UNFINISHED,
-        "Rows that come back resemble inserted rows that the repair leaves in place.",
-        "If those replaced them, leave the deleted rows out with `--where`, or revert the inserts too.",
-    ),
-    Risk(
         "copied-values",
         Effect.UNFINISHED,
         "Other rows have copies of the mistake's wrong values.",
@@ -236,7 +238,7 @@ _ROWS = (
     Risk(
         "stale-counts",
         Effect.UNFINISHED,
-        "A parent's column that counts its children disagrees with them after the repair.",
+        "A parent's column that counts its children disagrees with them after a repair, an Undo or a Redo.",
         "Let the application count again.",
     ),
     Risk(
@@ -248,7 +250,7 @@ _ROWS = (
     Risk(
         "edited-keys",
         Effect.UNFINISHED,
-        "A row to delete is gone, and pgbr cannot tell whether it was deleted or got another key.",
+        "A row to delete or to set back is gone, and may remain under another key.",
         "Check the table's history, and delete any that remain.",
     ),
     Risk(

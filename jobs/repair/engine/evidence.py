@@ -9,10 +9,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from jobs.repair.engine.choices import Chosen
-from jobs.repair.engine.explaining import unlogged
-from jobs.repair.engine.explaining.copies import add_derived
+from jobs.repair.engine.explaining import stale_counts, unlogged
+from jobs.repair.engine.explaining.copies import add_copies
+from jobs.repair.engine.keys import renamed_parents
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.planning import edited_keys, last_copies, reinserted
+from jobs.repair.engine.planning.partition_moves import find_elsewhere
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.loading import file_loader
 from jobs.repair.engine.staging.staged import Staged
@@ -28,18 +30,25 @@ def with_evidence(session: Session, chosen: Chosen, changes: Changes, policy: Po
     changes = replace(
         changes, notes=list(changes.notes), risks=list(changes.risks), unchecked=list(changes.unchecked)
     )
-    add_derived(session, chosen.tables, chosen.links, changes, policy)
-    changes.risks.extend(unlogged.risks(session, changes.xids))
+    add_copies(session, chosen.tables, chosen.links, changes, policy)
+    miscounted, unchecked = stale_counts.find(session, chosen.tables, chosen.links)
+    changes.risks.extend(miscounted)
+    changes.unchecked.extend(unchecked)
+    unlogged.add_findings(session, changes, policy.first_xid)
     unsearched = []
     for staged in chosen.tables:
-        if not (policy.allow_duplicates or reinserted.find(session, staged, changes.xids, policy.first_xid)):
-            unsearched.append(staged.live.name)
+        if not policy.allow_duplicates:
+            is_searched = find_elsewhere(session, staged)
+            if not (reinserted.find(session, staged, changes.xids, policy.first_xid) and is_searched):
+                unsearched.append(staged.live.name)
         if last_copies.applies_to(staged):
             last_copies.load(session, staged, file_loader(session, changes))
     if unsearched:
         changes.unchecked.append(NOT_SEARCHED.format(format_names(unsearched)))
     if changes.xids:
         _follow_inserted_rows(session, chosen.tables, policy)
+        if not policy.trust_keys:
+            renamed_parents.find(session, chosen.tables, policy)
     return changes
 
 
@@ -48,7 +57,7 @@ def _follow_inserted_rows(session: Session, tables: Sequence[Staged], policy: Po
     unclear = [one for one in tables if last_copies.applies_to(one) or edited_keys.may_miss(session, one)]
     if not unclear:
         return
-    later = policy.read_later(filenodes_of(session, [staged.live.table.oid for staged in unclear]))
+    later = policy.read_later(filenodes_of(session, [staged.live.table.oid for staged in unclear]), ())
     for staged in unclear:
         if staged.live.key:
             staged.later = later

@@ -15,7 +15,7 @@ from functools import partial
 
 from jobs.repair.engine.choices import Chosen, mark_kept, refuse_second_time, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
-from jobs.repair.engine.explaining import advice_facts, outline, skipped_triggers, stale_views
+from jobs.repair.engine.explaining import advice_facts, outline, skipped_triggers, stale_counts, stale_views
 from jobs.repair.engine.explaining.cautions import (
     interleaved_cautions,
     migration_risks,
@@ -172,7 +172,9 @@ def reverse_changes(
             staged.may_overlap |= journal.is_restored  # An Undo returns to the mistake, with its overlaps.
             if last_copies.applies_to(staged):
                 last_copies.load(session, staged, load)
-        column_roles.find_roles(session, tables, read_links(session))
+        links = read_links(session)
+        column_roles.find_roles(session, tables, links)
+        miscounted, _ = stale_counts.find(session, tables, links)
         _complete(session, tables)
         started = _lock(session, tables, flags)
         positions = sequences.furthest_positions(session, journal.sequences)
@@ -187,6 +189,7 @@ def reverse_changes(
             report.warnings.extend(trees.check_results(session, tables, report))
             report.risks.extend(skipped_triggers.risks(session, tables, report, policy, {}))
             report.risks.extend(plan_risks(session, tables, report, policy))
+            report.risks.extend(miscounted)
             _decide(report, risks)
             for staged in tables:
                 report.warnings.extend(fit_warnings(staged))

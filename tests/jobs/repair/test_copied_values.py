@@ -197,3 +197,42 @@ def test_foreign_partition_that_cannot_be_read_does_not_stop_the_repair(shop):
     )
     assert "could not check all rows of public.receipts.price" in " ".join(said(shop.repair(changes)))
     assert shop.ask("SELECT price FROM goods") == [20]
+
+
+def test_one_round_number_under_another_name_is_taken_for_chance(shop):
+    shop.run(f"{SHOP}; ALTER TABLE sales RENAME price TO total")
+    changes = shop.mistake(IMPORT)
+    shop.run("INSERT INTO sales VALUES (1, 1, 2000)")
+    assert said(shop.preview(changes)) == []
+    shop.run("INSERT INTO sales VALUES (2, 2, 800)")
+    assert "2 rows of public.sales (total)" in " ".join(said(shop.preview(changes)))
+
+
+POSTS = """
+CREATE TABLE posts (uid int PRIMARY KEY, n_comments int); INSERT INTO posts VALUES (1, 1), (2, 1);
+CREATE TABLE comments (uid int PRIMARY KEY, post int REFERENCES posts);
+INSERT INTO comments VALUES (1, 1), (2, 2)
+"""
+COUNTED = "(SELECT count(*) FROM comments WHERE post = posts.uid)"
+RECOUNT = f"UPDATE posts SET n_comments = {COUNTED}"
+MISCOUNTED = f"SELECT count(*) FROM posts WHERE n_comments <> {COUNTED}"
+
+
+@pytest.mark.parametrize(
+    "mistake", ["INSERT INTO comments VALUES (3, 1)", "UPDATE comments SET post = 1", "DELETE FROM comments"]
+)
+def test_every_kind_of_change_and_its_undo_reports_the_counts_that_it_leaves_wrong(shop, mistake):
+    shop.run(POSTS)
+    changes = shop.mistake(mistake)
+    assert said(shop.preview(changes)) == []
+    for change in (lambda: shop.repair(changes), shop.reverse):
+        shop.run(RECOUNT)
+        (risk,) = change().risks
+        assert risk.name == "stale-counts"
+        assert [risk.count] == shop.ask(MISCOUNTED)
+
+
+def test_count_of_a_parent_that_is_deleted_too_is_no_risk(shop):
+    shop.run(POSTS)
+    changes = shop.mistake("INSERT INTO posts VALUES (3, 1); INSERT INTO comments VALUES (3, 3)")
+    assert said(shop.repair(changes)) == []

@@ -141,18 +141,3 @@ def test_rows_of_unselected_partitions_do_not_count_as_inserted(make_live):
         INSERT INTO events VALUES (1, 1), (1, 2), (2, 2)""")
     live.run("DELETE FROM events_1; INSERT INTO events VALUES (3, 1)")
     assert printed(live, repair(live, "--table=events_1", "--preview")).count("inserted, stays") == 1
-
-
-def test_row_that_moved_to_another_partition_and_returns_leaves_the_repair_unfinished(make_live):
-    live = make_live("""
-        CREATE TABLE orders (id serial, year int, PRIMARY KEY (id, year)) PARTITION BY LIST (year);
-        CREATE TABLE old PARTITION OF orders FOR VALUES IN (25); CREATE TABLE new PARTITION OF orders DEFAULT;
-        INSERT INTO orders (year) VALUES (25), (25)""")
-    live.run("UPDATE orders SET year = 26 WHERE id = 1")
-    assert repair(live, "--table=orders").needs_attention
-
-    live.run("DELETE FROM old")
-    row = repair(live, "--table=orders", "--accept=likely-duplicates")
-
-    assert live.ask("SELECT id FROM old ORDER BY id") == [1, 2]
-    assert (row.unfinished, row.needs_attention) == (True, False)

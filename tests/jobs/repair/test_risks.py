@@ -195,6 +195,15 @@ def test_change_to_an_unlogged_table_leaves_the_job_unfinished(repairs, change, 
     assert shop.run("SELECT price FROM products ORDER BY id") == [20, 8]
 
 
+def test_ordinary_delete_from_an_unlogged_table_gets_only_a_note(repairs):
+    shop = repairs.start(f"{PRICES}; CREATE UNLOGGED TABLE carts AS SELECT generate_series(1, 2) AS id")
+    shop.run("DELETE FROM carts WHERE id = 1")
+    until(lambda: shop.run("SELECT pg_stat_get_tuples_deleted('carts'::regclass)") == [1], "the statistics")
+    job = repairs.repair(*each(shop.commit(WRONG_PRICES)))
+    assert risks_of(job) == {}
+    assert "public.carts" in " ".join(job.warnings)
+
+
 VIEWS = """
 CREATE VIEW prices AS SELECT id, price FROM products;
 CREATE MATERIALIZED VIEW offers AS TABLE prices; CREATE UNIQUE INDEX ON offers (id);

@@ -139,7 +139,7 @@ def test_undo_stops_if_a_locked_table_hides_its_policy(cli, shop):
     shop.execute("CREATE TABLE guarded (id int); CREATE POLICY own ON guarded USING (id > 0)")
     row = cli.run(cli.backup(shop), shop)
     shop.execute(REVOKE)
-    with shop.connect() as migration, migration.transaction():
+    with psycopg.connect(shop.server.superuser_url(shop.name)) as migration:
         migration.execute("LOCK TABLE guarded")
         assert "--accept access-gained" in undo(cli, row).err
     assert not can_read(shop, "web")

@@ -3,12 +3,14 @@
 import signal
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 from django.db.models.functions import Now
 
-from jobs.errors import ServiceError
+from jobs.errors import Conflict, ServiceError
 from jobs.metadata.connections import release_connection
 from jobs.models import RestoreJob
 from jobs.restore.target_server import lock, maintenance
@@ -52,6 +54,24 @@ def test_maintenance_and_a_second_command_leave_a_running_change_alone(
         running.result()
         assert backed_up.run(IDS) == expected
     assert backed_up.run("SELECT relname FROM pg_class WHERE relname ~ '^pgbr_undo'") == []
+
+
+def test_two_undos_that_start_together_do_not_terminate_each_other(backed_up, monkeypatch):
+    backed_up.repair()
+    connected, take_over = threading.Barrier(2, timeout=60), lock._take_over_job
+
+    def take_over_together(*arguments):
+        connected.wait()
+        take_over(*arguments)
+
+    def undo(row):
+        with release_connection(), suppress(Conflict):
+            operations.undo(row, by=backed_up.user)
+
+    monkeypatch.setattr(lock, "_take_over_job", take_over_together)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(undo, [RestoreJob.objects.get(), RestoreJob.objects.get()]))
+    assert backed_up.run(IDS) == DAMAGED
 
 
 # The sockets of a stopped process stay open, like those of a host that has vanished.

@@ -1,17 +1,17 @@
-"""Look for what the application has derived from the mistake: copied values, and counts of deleted rows.
+"""Look for the mistake's wrong values in the rows to which the application may have copied them.
 
 Finding nothing proves nothing, because a copy can be anywhere and in any form. So pgbr never says that.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 from jobs.repair.engine.model.changes import Changes
-from jobs.repair.engine.model.conventions import COUNT, bookkeeping_of, names_writer, title_columns, words_of
+from jobs.repair.engine.model.conventions import bookkeeping_of, names_writer, title_columns, words_of
 from jobs.repair.engine.model.report import short_title
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.staged import Staged
@@ -19,7 +19,7 @@ from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.repair.engine.tables.column_types import is_number
-from jobs.repair.engine.tables.links import Key, LinkedTable, Links, read_linked_tables
+from jobs.repair.engine.tables.links import Key, Links, read_linked_tables
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, join_names, pluralize, quote_identifier
@@ -43,7 +43,10 @@ class _Copy(NamedTuple):
 
 
 class _Found(NamedTuple):
-    """A row of the table `oid` with a wrong value. It `is_later` if its writer began after the mistake."""
+    """A row of the table `oid` with a wrong value. It `is_later` if its writer began after the mistake.
+
+    It `may_be_chance` if the value is a round number in a column with an unrelated name.
+    """
 
     oid: int
     column: str
@@ -51,21 +54,23 @@ class _Found(NamedTuple):
     label: list[bytes | None]
     xid: int
     is_later: bool
+    may_be_chance: bool
 
 
-def add_derived(
+def add_copies(
     session: Session, tables: Sequence[Staged], links: Links, changes: Changes, policy: Policy
 ) -> None:
-    """Add the risks about copies and counts to the changes, and notes that name some of the rows.
+    """Add the risk of copies to the changes, and notes that name some of the rows.
 
     This reads other live tables, so call it before the lock.
     """
     search = _Search(session, tables, links, policy.first_xid)
     found = search.find_copies(changes)
-    search.add_counts(changes)
     if not all(row.is_later for row in found):  # Its transaction may have been open during the mistake.
-        open_xids = policy.read_later(()).open_xids
+        open_xids = policy.read_later((), ()).open_xids
         found = [row for row in found if row.is_later or row.xid in open_xids]
+    per_column = Counter((row.oid, row.column) for row in found)
+    found = [row for row in found if not row.may_be_chance or per_column[row.oid, row.column] > 1]
     if found:
         search.describe(changes, found)
 
@@ -88,7 +93,7 @@ class _Search:
             if _originals(staged):
                 self._paths += [(staged, path) for path in self._paths_from(staged)]
         self._paths.sort(key=lambda pair: len(pair[1]))  # The likeliest come first, in case time runs out.
-        oids = {parent.table for child, parent in links.references if child.table in self._staged}
+        oids: set[int] = set()
         for _, path in self._paths:
             oids.update(end.table for _, end in path)
         self._tables = read_linked_tables(session, oids)
@@ -122,8 +127,11 @@ class _Search:
             for original in _originals(staged):
                 copies = list(self._possible_copies(staged, original, oid))
                 found = self._queries.fetch(self._copies_query(staged, path, copies)) if copies else []
-                for number, *values in found or ():
-                    rows.append(_Found(oid, copies[number].column, *values))
+                for number, position, label, xid, is_later, is_round in found or ():
+                    may_be_chance = is_round and not _is_similar(*copies[number])
+                    rows.append(
+                        _Found(oid, copies[number].column, position, label, xid, is_later, may_be_chance)
+                    )
                 is_namesake = _Copy(original, original) in copies and original in staged.numbers
                 if found is None and len(path) == 1 and is_namesake:
                     unchecked.add(f"{self._tables[oid].name}.{original}")
@@ -179,7 +187,7 @@ class _Search:
                 yield _Copy(original, name)
 
     def _copies_query(self, staged: Staged, path: list[Step], copies: list[_Copy]) -> str:
-        """Return a query for the rows with a wrong value: their copies' indexes, and `_Found`."""
+        """Return a query for the rows with a wrong value: their copies' indexes, and facts for `_Found`."""
         joins = ""
         alias = "n"
         for number, (start, end) in enumerate(path):
@@ -197,45 +205,14 @@ class _Search:
             conditions.append(f"age({alias}.xmin) - age('{self._first_xid}'::xid)::bigint < {MAX_OPEN_XIDS}")
         if own := self._staged.get(oid):  # What the mistake itself wrote there is repaired.
             conditions.append(f"NOT EXISTS (SELECT FROM {own.new} w WHERE {own.live.same_key('w', alias)})")
+        original = copies[0].original
+        is_round = "false"
+        if original in staged.numbers:
+            is_round = f"n.{quote_identifier(original)}::numeric % 10 = 0"
         position = f"({alias}.tableoid, {alias}.ctid)::text"
         return f"""SELECT {which}, {position}, {sample_values(alias, self._label_columns(oid))}::bytea[],
-                {alias}.xmin::text::bigint, {is_later}
+                {alias}.xmin::text::bigint, {is_later}, {is_round}
             FROM {staged.pairs} {joins} WHERE {" AND ".join(conditions)} LIMIT {MAX_ROWS}"""
-
-    def add_counts(self, changes: Changes) -> None:
-        """Report a parent's column such as num_issues, if it will not count the issues that come back."""
-        unchecked = []
-        for child, parent in self._links.references:
-            staged = self._staged.get(child.table)
-            if not (staged and staged.has_inserts and set(child.columns) <= set(staged.names)):
-                continue
-            table = self._tables.get(parent.table)
-            if table is None:
-                continue
-            for name in self._unrepaired_counts(staged, parent.table):
-                rows = self._queries.fetch(_miscounted_query(staged, child, table, parent, name))
-                if rows is None:
-                    unchecked.append(f"{table.name}.{name}")
-                elif wrong := rows[0][0]:
-                    message = (
-                        f"This repair does not change {table.name}.{name} in {pluralize(wrong, 'row')}, "
-                        "which does not count the returning rows."
-                    )
-                    changes.risks.append(FoundRisk("stale-counts", message, [table.name], wrong))
-        if unchecked:
-            changes.unchecked.append(
-                f"This repair does not change {format_names(unchecked)}, which may count the returning rows. "
-                "If the application has counted them since the mistake, let it count again."
-            )
-
-    def _unrepaired_counts(self, child: Staged, oid: int) -> Iterator[str]:
-        parent = self._staged.get(oid)
-        for name in self._tables[oid].types:
-            counted = words_of(name) - {"num", "count"}
-            is_repaired = parent is not None and (parent.has_inserts or name in parent.changed)
-            counts_child = bool(counted) and counted <= words_of(child.live.table.name)
-            if COUNT.fullmatch(name) and counts_child and not is_repaired:
-                yield name
 
 
 def _originals(staged: Staged) -> list[str]:
@@ -257,15 +234,3 @@ def _holds_copy(staged: Staged, alias: str, copy: _Copy) -> str:
     if not _is_similar(*copy):
         condition += f" AND (abs({wrong}::numeric) >= {MIN_DISTINCTIVE} OR {wrong}::numeric % 1 <> 0)"
     return condition
-
-
-def _miscounted_query(staged: Staged, child: Key, table: LinkedTable, parent: Key, name: str) -> str:
-    """Return a query for the number of parents whose count differs from their children after the repair."""
-    pairs = zip(qualified("c", child.columns), qualified("p", parent.columns), strict=True)
-    refers = " AND ".join(f"{left} = {right}" for left, right in pairs)
-    missing = f"""(SELECT * FROM {staged.plan} c
-        WHERE NOT EXISTS (SELECT FROM {staged.rows} l WHERE {staged.live.same_key("l", "c")}))"""
-    returning = f"SELECT count(*) FROM {missing} c WHERE {refers}"
-    present = f"SELECT count(*) FROM {staged.rows} c WHERE {refers}"
-    return f"""SELECT count(*) FROM {table.source} p WHERE EXISTS (SELECT FROM {missing} c WHERE {refers})
-        AND p.{quote_identifier(name)} <> ({returning}) + ({present})"""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-
+from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.staging.staged import number_list
 from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.risks.found import FoundRisk
@@ -17,25 +16,37 @@ from pgbr.util.text import format_names
 # table's row in pg_class.
 UNLOGGED = f"""
 SELECT nspname || '.' || relname, c.oid::regclass::text,
-    pg_stat_get_tuples_deleted(c.oid) > 0 OR c.xmin::text::bigint = ANY (%s::bigint[])
+    pg_stat_get_tuples_deleted(c.oid) > 0, c.xmin::text::bigint = ANY (%s::bigint[])
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relpersistence = 'u' AND relkind = 'r' AND {is_not_undo("relname")} ORDER BY 1
 """
+UNCHECKED = "Any rows that the mistake deleted from these unlogged tables do not come back: {}."
 
 
-def risks(session: Session, xids: Collection[int]) -> Iterator[FoundRisk]:
-    """Yield a risk if an unlogged table has rows that `xids` wrote, or has lost rows."""
-    if not xids:
+def add_findings(session: Session, changes: Changes, first_xid: int | None) -> None:
+    """Add a risk if an unlogged table has rows that the mistake wrote, or has lost all its older rows.
+
+    Other deletes get only a note, because the statistics do not say when they happened.
+    """
+    if not changes.xids:
         return
     queries = BoundedQueries(session)
-    is_own = f"xmin::text::bigint IN ({number_list(xids)})"
-    names = []
-    for name, table, has_lost_rows in session.execute(UNLOGGED, [list(xids)]).fetchall():
-        if has_lost_rows or queries.fetch(f"SELECT 1 FROM ONLY {table} WHERE {is_own} LIMIT 1"):
+    is_own = f"xmin::text::bigint IN ({number_list(changes.xids)})"
+    is_older = f"age(xmin) > age('{first_xid}'::xid)"
+    names, unchecked = [], []
+    tables = session.execute(UNLOGGED, [list(changes.xids)]).fetchall()
+    for name, table, has_lost_rows, was_truncated in tables:
+        rows = f"SELECT 1 FROM ONLY {table} WHERE"
+        was_emptied = was_truncated or (has_lost_rows and not queries.fetch(f"{rows} {is_older} LIMIT 1"))
+        if was_emptied or queries.fetch(f"{rows} {is_own} LIMIT 1"):
             names.append(name)
+        elif has_lost_rows:
+            unchecked.append(name)
+    if unchecked:
+        changes.unchecked.append(UNCHECKED.format(format_names(unchecked)))
     if names:
         message = (
             f"The mistake may also have changed {format_names(names)}. Changes to unlogged tables are not "
             "reverted."
         )
-        yield FoundRisk("unlogged-changes", message, names)
+        changes.risks.append(FoundRisk("unlogged-changes", message, names))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import hashlib
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 
 @dataclass
@@ -12,16 +14,31 @@ class LaterWrites:
 
     `updated` and `deleted` have the numbers of inserted rows that other transactions then changed. Identical
     rows count as one. `open_xids` are older than the first reverted transaction, but committed after it.
+    `given_up_keys` has the `key_digest` of each text key that a later update replaced with another.
     """
 
     updated: set[int] = field(default_factory=set)
     deleted: set[int] = field(default_factory=set)
     open_xids: set[int] = field(default_factory=set)
+    given_up_keys: set[int] = field(default_factory=set)
 
 
-# Reads the WAL, which can take minutes. It follows the rows of the tables with the given filenodes.
-LaterReader = Callable[[Collection[int]], LaterWrites]
+class TextKey(NamedTuple):
+    """The column at `place` in the rows of a file, whose columns have these lengths and alignments."""
+
+    filenode: int
+    place: int
+    shapes: list[tuple[int, int]]
 
 
-def without_wal(_filenodes: Collection[int]) -> LaterWrites:
+# Reads the WAL, which can take minutes. It follows the rows of the filenodes, and edits of the keys.
+LaterReader = Callable[[Collection[int], Sequence[TextKey]], LaterWrites]
+
+
+def without_wal(_filenodes: Collection[int], _keys: Sequence[TextKey]) -> LaterWrites:
     return LaterWrites()
+
+
+def key_digest(filenode: int, text: bytes) -> int:
+    """Return a number for a key. The padding of the type `character` does not count."""
+    return int.from_bytes(hashlib.sha256(b"%d %s" % (filenode, text.rstrip(b" "))).digest()[:8])

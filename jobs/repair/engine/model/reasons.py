@@ -20,6 +20,7 @@ NOT_FOUND = "changed or deleted later"
 REWRITTEN = "inserted, and changed later in {}"
 MOVED = "inserted, and moved to another partition later"
 MOVED_LATER = "moved to another partition later"
+ELSEWHERE = "a row with its ID is in another partition"
 KEY_EDITED = "inserted, and given another key later"
 REINSERTED = "a row with the same values was inserted later"
 PARTLY_BACK = "a related row is already back, so its numbers may have been corrected"
@@ -61,6 +62,11 @@ REMEDIES = {
     REWRITTEN: DELETE,
     MOVED: DELETE,
     MOVED_LATER: CORRECT,
+    ELSEWHERE: Remedy(
+        "If moving them was the mistake, revert that, in a period with `--only deleted,inserted`. If the "
+        "other rows are different ones, use `--allow-duplicates`.",
+        "Otherwise, skip them, because they are not missing.",
+    ),
     KEY_EDITED: DELETE,
     REINSERTED: Remedy(
         "If the later rows are different ones, bring these back with `--allow-duplicates`.",
@@ -86,6 +92,7 @@ CHOICES = {
     EDITED_AND_DELETED: "discard_edits",
     OVERLAP: "allow_overlaps",
     REINSERTED: "allow_duplicates",
+    ELSEWHERE: "allow_duplicates",
 }
 INTERLEAVED_TEMPLATES = (INTERLEAVED, BOTH_CHANGED, EDITED_AND_DELETED)
 

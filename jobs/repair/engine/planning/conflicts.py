@@ -178,10 +178,10 @@ class _Round:
             if staged.has_repeated_keys and index == staged.live.identity:
                 rules.append((staged, reasons.TAKEN.format(index.name), self._sharing_live_rows(staged)))
         for staged in self.tables.values():
-            if staged.reinserted and self.number == 1:
-                numbers = number_list(staged.reinserted)
-                rows = f"SELECT pgbr_n FROM {staged.planned('insert')} p WHERE pgbr_n IN ({numbers})"
-                rules.append((staged, reasons.REINSERTED, rows))
+            if self.number == 1:
+                written = f"SELECT pgbr_n FROM {staged.planned('insert', 'update')} p"
+                for reason, numbers in staged.early_conflicts.items():
+                    rules.append((staged, reason, f"{written} WHERE pgbr_n IN ({number_list(numbers)})"))
         for key in references:
             rules += self.child_rules(key)
             rules += self.parent_rules(key)

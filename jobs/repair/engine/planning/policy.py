@@ -51,7 +51,8 @@ CHOICES = {
         "tree. Until then, a node can seem to have another's children."),
     "allow_duplicates": Choice(
         "allow-duplicates", "Allow duplicates",
-        "Deleted rows come back even if rows with the same values were inserted later under other keys."),
+        "Deleted rows come back even if rows with the same values exist under other keys, or their IDs "
+        "in other partitions."),
     "keep_tables": Choice(
         "keep-table", "Tables to keep", "Tables that are not changed, such as an audit log.", "PATTERN"),
     "keep_columns": Choice(
@@ -81,7 +82,7 @@ class Policy:
     `keep_tables` are patterns of tables that are not changed, such as an audit log. `keep_columns` name
     columns as [TABLE.]COLUMN, in which a later write is kept and is no conflict. `keep_bookkeeping` adds
     those that `column_roles` finds, such as updated_at, and skips the conflicts that are `is_passing`.
-    `allow_overlaps` is explained in `trees`, and `allow_duplicates` turns `reinserted` off.
+    `allow_overlaps` is explained in `trees`, and `allow_duplicates` turns the search for doubles off.
     `adjust_columns` name counters, from whose current value the mistake's difference is taken back. `groups`
     are the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the
     same key are the same row even in a table that was emptied. `map_columns` are [TABLE.]OLD=NEW,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from math import prod
 
+from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging.staged import Staged, number_list
 from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import as_text, column_list, key_without_partitioning
@@ -26,7 +27,7 @@ ROWS_PER_SECOND = 20_000  # The search gets more time for a larger repair.
 
 
 def find(session: Session, staged: Staged, xids: Collection[int], first_xid: int | None) -> bool:
-    """Set `staged.reinserted`, and return whether the search was possible. Call this before the lock.
+    """Add to `staged.early_conflicts`, and return whether the search was possible. Call this before the lock.
 
     `xids` and `first_xid` are those of the reverted transactions, if the source has any.
     """
@@ -59,7 +60,7 @@ def find(session: Session, staged: Staged, xids: Collection[int], first_xid: int
         return True
     by_chance = returning * later / prod(distinct_values)
     if len(numbers) >= min(MIN_SHARE * returning, TIMES_CHANCE * by_chance):
-        staged.reinserted = numbers
+        staged.early_conflicts[reasons.REINSERTED] = numbers
     return True
 
 

@@ -51,8 +51,8 @@ class Staged:
        - `groups`, from `groups`, if there are `group_ids`: the number of each change's group.
     3. Fitting. `fit_check.require_fit` removes the old columns in `fit.unfit`, or refuses the repair.
     4. Combining. `combining.combine_changes` leaves one change for each row of a set. `selected_columns`
-       are those that were `changed` before that. `remaining_inserts.find_similar` then creates `similar`
-       for the `remaining` rows, which is empty unless it `has_similar` ones.
+       are those that were `changed` before that. `remaining_inserts.find_similar` then lists in `similar`
+       the numbers of deleted rows, with those of the `remaining` rows that resemble them.
     5. Planning, for which writers wait. `matching` adds the updates and deletes to `plan`, and `conflicts`
        checks them. `plan` then has a row for each change, in the form that it is to get, with:
 
@@ -75,7 +75,8 @@ class Staged:
     - `unknown_columns` get their values only from the INSERT, as from nextval().
     - It `has_repeated_keys` if its rows are older than the key, and some of them share one.
     - `triggers` are its own and those that update it. Its own compute values from the `trigger_inputs`.
-    - `evidence` sets `later` and the numbers of the `reinserted` rows. `last_copies` creates `doubled`.
+    - `evidence` sets `later`, and `early_conflicts`, which has numbers of rows to write by their reason.
+    - `last_copies` creates `doubled`.
     """
 
     index: int
@@ -98,7 +99,7 @@ class Staged:
     group_ids: dict[int, str] = field(default_factory=dict)
     is_cut: bool = False
     has_remaining: bool = False
-    has_similar: bool = False
+    similar: list[tuple[list[int], list[int]]] = field(default_factory=list)
     has_unselected: bool = False
     has_doubted_keys: bool = False
     distrusts_keys: bool = False
@@ -109,9 +110,9 @@ class Staged:
     unknown_columns: set[str] = field(default_factory=set)
     has_repeated_keys: bool = False
     later: LaterWrites = field(default_factory=LaterWrites)
-    reinserted: list[int] = field(default_factory=list)
     triggers: list[Trigger] = field(default_factory=list)
     trigger_inputs: set[str] = field(default_factory=set)
+    early_conflicts: dict[str, list[int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Name the temporary tables."""
@@ -123,7 +124,6 @@ class Staged:
         self.ends = f"pg_temp.pgbr_ends_{self.index}"
         self.groups = f"pg_temp.pgbr_groups_{self.index}"
         self.remaining = f"pg_temp.pgbr_remaining_{self.index}"
-        self.similar = f"pg_temp.pgbr_similar_{self.index}"
         self.unselected = f"pg_temp.pgbr_unselected_{self.index}"
         self.displaced = f"pg_temp.pgbr_displaced_{self.index}"
         self.doubled = f"pg_temp.pgbr_doubled_{self.index}"

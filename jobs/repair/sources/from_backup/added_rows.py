@@ -1,4 +1,4 @@
-"""Find live rows that the source lacks, for the warning about duplicates in `remaining_inserts`.
+"""Find live rows that the source lacks, which may be its missing rows under other keys.
 
 Finding all would need all old keys at once. So the live rows that were written last and those with the
 highest keys are candidates, and each batch of old rows rules some of them out.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from jobs.repair.engine.planning import remaining_inserts
+from jobs.repair.engine.planning.likeness import MAX_ROWS
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import Description, column_list, qualified
 from jobs.repair.selections.staged_rows import temporary_name
@@ -52,10 +52,14 @@ class AddedRows:
         statement = f"DELETE FROM {self._keys} AS added USING {old_rows} AS old WHERE {same_key}"
         self._session.execute(statement.encode())
 
+    @property
+    def rows(self) -> str:
+        """A subquery for the live rows that no batch has ruled out."""
+        live = live_table.row_with_key(self._live, "added")
+        return f"(SELECT live.* FROM {self._keys} AS added, {live} AS live LIMIT {MAX_ROWS})"
+
     def write(self, names: list[str], path: Path) -> None:
-        query = f"""SELECT row_number() OVER (), {", ".join(qualified("live", names))}
-            FROM {self._keys} AS added, {live_table.row_with_key(self._live, "added")} AS live
-            LIMIT {remaining_inserts.MAX_ROWS}"""
+        query = f"SELECT row_number() OVER (), {column_list(names)} FROM {self.rows} AS live"
         live_table.write_changes(self._session, query, path)
 
     def drop(self) -> None:

@@ -8,7 +8,7 @@ That is known only after its last row, and changes which rows matter.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO
@@ -37,6 +37,7 @@ from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.repair.sources.from_backup.referring import add_referring
 from jobs.repair.sources.from_backup.sieve import INTEGERS, ONE_SPELLING, Sieve, columns_of_types
 from jobs.repair.sources.lines import has_repeated_line
+from jobs.repair.sources.rekeyed_rows import RekeyedRows, has_editable_key
 from jobs.runtime.control import JobControl
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
@@ -158,12 +159,14 @@ class _TableComparer:
         self.highest_keys = temporary_name()  # a table with each batch's highest key that is not manual
         self.doubts: list[str] = []  # from the batch with the most `pairs`
         self.pairs = 0
+        self.rekeyed = RekeyedRows(self.session, table, restores_columns=True)
         self.key = numbered_key(self.session, self.live)
         self.position = position_in(self.changes.sequences, self.key) if self.key else None
 
     def compare(self) -> None:
         session = self.session
-        added = None if self.plan.restores_columns else AddedRows(session, self.live, self.plan.dump)
+        needs_added = not self.plan.restores_columns or has_editable_key(self.live)
+        added = AddedRows(session, self.live, self.plan.dump) if needs_added else None
         self._read(added)
         if self.plan.narrowings and not (self.counts.missing or self.counts.matched):
             self.warnings.append(f"No row of {self.live.name} in the source matches `--where`.")
@@ -175,11 +178,13 @@ class _TableComparer:
         has_reused_key = ""
         if self.key and (reissued := keys_in_doubt(self.live, verdict)):
             has_reused_key = self._record_reissued(self.key, reissued)
-        if added is None:
-            self._finish_changed_values(was_reset=verdict.is_reset)
+        if added is None or self.plan.restores_columns:
+            self._finish_changed_values(added, was_reset=verdict.is_reset)
         else:
             self._add_rows_with_taken_keys(has_reused_key, was_reset=verdict.is_reset)
             self._finish_missing_rows(added)
+        if added:
+            added.drop()
 
     def _read(self, added: AddedRows | None) -> None:
         """Write the missing rows or the changed values, and collect what the later steps need."""
@@ -227,6 +232,9 @@ class _TableComparer:
         missing, different = comparison.count(keys)
         if missing:  # Only these can have a NULL in their key.
             comparison.selected.require_unique()
+        if missing and restores_columns and has_editable_key(self.live):
+            with suppress(*UNREADABLE), self.session.transaction():
+                self.rekeyed.add_missing(f"(SELECT old.* FROM {comparison.joined} WHERE live.ctid IS NULL)")
         if restores_columns and different:
             comparison.write_changed_values(self.run.where_new.condition(self.table, "live"))
         elif missing and not restores_columns:
@@ -332,9 +340,11 @@ class _TableComparer:
             names = [column.name for column in self.table.changes.columns]
             with self._reading_live():
                 added.write(names, rows_file(self.changes.folder, self.index, "staying"))
-        added.drop()
 
-    def _finish_changed_values(self, *, was_reset: bool) -> None:
+    def _finish_changed_values(self, added: AddedRows | None, *, was_reset: bool) -> None:
+        if added:
+            with self._reading_live():
+                self.changes.risks.extend(self.rekeyed.risks(added.rows))
         if self.counts.written and was_reset:
             self.changes.emptied.append(self.table.changes.key)
         elif self.counts.written:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from jobs.repair.engine.keys import reissued_keys
 from jobs.repair.engine.keys.reused_keys import can_be_reused, doubts
 from jobs.repair.engine.model.changes import Changes, rows_file
 from jobs.repair.engine.model.report import KINDS
-from jobs.repair.engine.planning import remaining_inserts
+from jobs.repair.engine.planning.likeness import MAX_ROWS
 from jobs.repair.engine.staging.staged import has_rows
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import as_text, qualified, same_text
@@ -26,6 +26,7 @@ from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.repair.sources.from_backup.referring import add_referring
 from jobs.repair.sources.from_period.plan import PeriodPlan
 from jobs.repair.sources.from_period.states import DumpedState, StateLoader
+from jobs.repair.sources.rekeyed_rows import RekeyedRows, has_editable_key
 from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
 from jobs.risks.found import FoundRisk
@@ -100,6 +101,8 @@ def compare_period(
         with without_values(f"Comparing {table.live.name}"):
             all_changes = difference.count()
             difference.narrow(by_old.name(table), inserted.name(table), reverted)
+            if set(kinds) == {"updated"} and has_editable_key(table.live):
+                changes.risks.extend(difference.rekeyed_risks(restores_columns=repair.restores_columns))
             if repair.new_narrowings:
                 difference.keep_rows_in(by_value.name(table))
             other_kinds += difference.keep_kinds(kinds)
@@ -242,12 +245,19 @@ class _Difference:
             self.session.execute(f"DELETE FROM {self.kinds} WHERE kind = ANY (%s)", [others])
         return warnings
 
+    def rekeyed_risks(self, *, restores_columns: bool) -> Iterator[FoundRisk]:
+        rekeyed = RekeyedRows(self.session, self.table, restores_columns=restores_columns)
+        rekeyed.add_missing(
+            f"(SELECT * FROM {self.old} JOIN {self.kinds} USING (pgbr_n) WHERE kind = 'deleted')"
+        )
+        return rekeyed.risks(f"(SELECT * FROM {self.new} WHERE pgbr_n >= {UNPAIRED})")
+
     def write_remaining_inserts(self, path: Path) -> None:
         """Write the inserted rows that are not selected."""
         names = [column.name for column in self.table.changes.columns]
         query = f"""SELECT pgbr_n, {", ".join(qualified("n", names))} FROM {self.new} n
             WHERE pgbr_n >= {UNPAIRED} AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = n.pgbr_n)
-            LIMIT {remaining_inserts.MAX_ROWS}"""
+            LIMIT {MAX_ROWS}"""
         live_table.write_changes(self.session, query, path)
 
     def write_doubled_rows(self, path: Path) -> None:

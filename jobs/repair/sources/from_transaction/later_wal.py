@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Collection, Generator, Iterable, Sequence
-from contextlib import closing
+from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 
 from django.db import DatabaseError
@@ -16,7 +16,7 @@ from jobs.pitr.recovery.route_records import find_start
 from jobs.pitr.transactions.scan import read_batches
 from jobs.pitr.windows import chains_of
 from jobs.repair.engine.model.changes import Changes
-from jobs.repair.engine.model.later_writes import LaterWrites
+from jobs.repair.engine.model.later_writes import LaterWrites, TextKey, key_digest
 from jobs.repair.orders.source import Transactions
 from jobs.repair.sources.from_transaction.selected import plan_routes
 from jobs.runtime.control import JobControl
@@ -27,7 +27,7 @@ from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal.heap import LoggedChange, changes_in
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import precedes
-from pgbr.postgres.wal.rows import data_of
+from pgbr.postgres.wal.rows import WrongLayout, content_of, data_of, split_row
 from pgbr.postgres.wal.walker import Batch, file_key, parsing
 from pgbr.storage.base import StoreError
 
@@ -56,12 +56,14 @@ class LaterWal:
             self._found = LaterWrites(*map(set, json.loads(self._path.read_bytes())))
         self.has_findings = False
 
-    def read(self, filenodes: Collection[int]) -> LaterWrites:
+    def read(self, filenodes: Collection[int], keys: Sequence[TextKey]) -> LaterWrites:
         """Return what is known after reading the WAL, if that is possible. This is a `LaterReader`."""
         files = {file_key(self._source.database_oid, filenode) for filenode in filenodes}
+        watched = {file_key(self._source.database_oid, key.filenode): key for key in keys}
+        major = self._source.server.major or 0
         try:
             with closing(self._batches()) as batches:
-                self._follow(changes_in(batches, files, self._folder, self._source.server.major or 0))
+                self._follow(changes_in(batches, files.union(watched), self._folder, major), watched)
         except (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError):
             self._control.check()
         findings = [sorted(numbers) for numbers in vars(self._found).values()]
@@ -98,7 +100,7 @@ class LaterWal:
                     self._uncommitted.difference_update(xids)
                     self._found.open_xids.update(one for one in xids if precedes(one, first.xid))
 
-    def _follow(self, changes: Iterable[LoggedChange]) -> None:
+    def _follow(self, changes: Iterable[LoggedChange], keys: Mapping[int, TextKey]) -> None:
         """Recognize each version of an inserted row by its data, which includes its key."""
         numbers: dict[RowId, list[int]] = defaultdict(list)
         events: list[tuple[int, list[int], set[int]]] = []
@@ -108,6 +110,11 @@ class LaterWal:
                 # A change has the LSN of its first step as its number.
                 if change.new and (known or change.old == b"") and len(numbers) < MAX_ROWS:
                     numbers[change.file, hash(data_of(change.new))] += [*known[:1], change.lsn]
+            elif change.file in keys:
+                digest = _given_up(change, keys[change.file])
+                if digest and change.lsn > self._source.ids[0].commit_lsn:
+                    events.append((change.xid, [digest], self._found.given_up_keys))
+                    self._uncommitted.add(change.xid)
             elif known:
                 outcome = self._found.deleted if change.new == b"" else self._found.updated
                 events.append((change.xid, known, outcome))
@@ -117,3 +124,13 @@ class LaterWal:
         for xid, known, outcome in events:
             if xid not in self._uncommitted:
                 outcome.update(known)
+
+
+def _given_up(change: LoggedChange, key: TextKey) -> int | None:
+    """Return the digest of a row's old key, if the change is an update that gave it another."""
+    with suppress(WrongLayout, IndexError):
+        if change.old and change.new:
+            old, new = (split_row(row, key.shapes)[key.place] for row in (change.old, change.new))
+            if old and old != new:
+                return key_digest(key.filenode, content_of(old))
+    return None
