@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
 from jobs.restore.tables.journal import Journal
-from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
+from jobs.restore.tables.missing_objects import CREATED_IF_NEEDED, VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import AffectedTables
 from pgbr.postgres.dumpfiles.archive.entry import Entry
@@ -203,6 +203,26 @@ def unrefreshed_views(readers: Iterable[Table]) -> Iterator[Finding]:
     if keys := [view.key for view in readers if view.kind == "m"]:
         title = f"These materialized views read restored tables, and are not refreshed: {_format_keys(keys)}"
         yield Unchecked("warn", title, remedy="If they show replaced rows, run REFRESH MATERIALIZED VIEW.")
+
+
+def rest_of_schemas(
+    entries: Iterable[Entry], recreation: Recreation, relations: Relations
+) -> Iterator[Finding]:
+    """Name what the archive's `entries` have in the dropped schemas, apart from the objects that return."""
+    schemas = {entry.name for entry in recreation.entries if entry.kind == "SCHEMA"}
+    returning = {entry.dump_id for entry in recreation.entries}
+    kinds = CREATED_IF_NEEDED | {"TABLE"}
+    rest = []
+    for entry in entries:
+        if entry.schema in schemas and entry.kind in kinds and entry.dump_id not in returning:
+            rest.append(entry)
+    if rest:
+        yield Shortfall(
+            "warn",
+            f"The whole schema {format_names(schemas)} was dropped, and only part of it returns",
+            f"The rest is {_describe_entries(rest, relations)}. The objects that used it are gone too.",
+            "To bring back all of it, use `--schema` instead of `--table`.",
+        )
 
 
 def recreated_sequences(created: Iterable[Entry]) -> Iterator[Finding]:

@@ -236,7 +236,7 @@ def _prepare_commit(
             # Recorded before the tables are locked: the metadata database may be slow to answer.
             save_history(job, control, temporary_name=name)
             loader.phase = "replacing rows"
-            switched = switch(transaction, journal, control.risks)
+            switched = switch(transaction, journal, control.risks, plan.unlinked)
             loader.warnings[:0] = later_rows.warnings_after(session, switched.journal)
             loader.warnings += missing_large_objects(session, switched.journal, loader.contents.toc)
         control.check()

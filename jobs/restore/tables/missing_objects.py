@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -21,8 +22,9 @@ from pgbr.postgres.dumpfiles.archive.toc import RELATIONS, Toc
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
+NAMED_IN_FUNCTIONS = frozenset({"TYPE", "DOMAIN", "FUNCTION", "AGGREGATE", "SEQUENCE"})
 # Missing prerequisites of these kinds are created too. Tables are only created when they are selected.
-CREATED_IF_NEEDED = VIEWS | {"SCHEMA", "EXTENSION", "TYPE", "DOMAIN", "FUNCTION", "AGGREGATE", "SEQUENCE"}
+CREATED_IF_NEEDED = VIEWS | NAMED_IN_FUNCTIONS | {"SCHEMA", "EXTENSION"}
 NEVER_CREATED_IF_NEEDED = TABLES | {"PUBLICATION"}
 INDEXES = frozenset({"INDEX", "CONSTRAINT"})
 # Rows and sequence positions do not go through the scripts that create objects.
@@ -106,7 +108,10 @@ class MissingObjects:
         self._toc, self._relations, self._target = toc, relations, target
         self._allowed, self._foreign = allowed, foreign
         self._dependents: dict[int, list[Entry]] = defaultdict(list)
+        self._nameable: dict[tuple[str, str], list[int]] = defaultdict(list)
         for entry in toc.entries:
+            if entry.kind in NAMED_IN_FUNCTIONS:
+                self._nameable[entry.schema, entry.name.partition("(")[0].lower()].append(entry.dump_id)
             for dump_id in self._dependencies(entry):
                 self._dependents[dump_id].append(entry)
         self._chosen: set[int] = set()
@@ -178,7 +183,7 @@ class MissingObjects:
     def _prerequisites(self, entry: Entry) -> Iterator[Entry]:
         seen, waiting = {entry.dump_id}, [entry]
         while waiting:
-            for dump_id in waiting.pop().depends_on:
+            for dump_id in self._needed_ids(waiting.pop()):
                 need = self._toc.by_id.get(dump_id)
                 if not need or dump_id in seen or dump_id in self._chosen or not self._target.lacks(need):
                     continue
@@ -186,6 +191,14 @@ class MissingObjects:
                 if need.kind in CREATED_IF_NEEDED | NEVER_CREATED_IF_NEEDED:
                     waiting.append(need)
                     yield need
+
+    def _needed_ids(self, entry: Entry) -> list[int]:
+        """PostgreSQL does not record what a function's body needs, so look for the names in its schema."""
+        needed = list(entry.depends_on)
+        if entry.kind == "FUNCTION":
+            for word in sorted(set(re.findall(r"\w+", entry.definition.lower()))):
+                needed += self._nameable.get((entry.schema, word), [])
+        return needed
 
     def _obstacle(self, entry: Entry, *, is_prerequisite: bool) -> str:
         if is_prerequisite and (entry.kind in NEVER_CREATED_IF_NEEDED or entry.dump_id not in self._allowed):
@@ -210,6 +223,8 @@ class MissingObjects:
             return False
         if entry.kind in ATTACHED_KINDS:
             return not self._chosen.isdisjoint(entry.depends_on)
+        if entry.kind == "DEFAULT ACL":  # It returns with its schema.
+            return entry.owner not in self._foreign and not self._chosen.isdisjoint(entry.depends_on)
         if entry.kind == "INDEX ATTACH":
             return (entry.schema, entry.name) in indexes and parent_index(entry) in indexes
         return entry.dump_id in self._chosen

@@ -14,6 +14,7 @@ from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
+from jobs.restore.tables.reused_keys import Link
 from jobs.restore.tables.row_exchange import AffectedTables
 from jobs.restore.tables.trigger_risks import trigger_risks
 from jobs.restore.tables.triggers import check_repack, check_triggers
@@ -35,7 +36,8 @@ class TablePlan:
     `journal` lacks its name and the scripts of `recreation`, which the job adds; its schema is "" if the undo
     tables get a schema of their own. `data` holds the TABLE and TABLE DATA entries to load into each table.
     `recreated` is the archive reduced to the entries of `recreation`.
-    `replaced` names the tables and partitions whose rows are replaced.
+    `replaced` names the tables and partitions whose rows are replaced. `unlinked` are the foreign keys from
+    other tables that the target has lost, and does not get back.
     """
 
     journal: Journal
@@ -44,6 +46,7 @@ class TablePlan:
     recreated: Toc
     recreation: Recreation = field(default_factory=Recreation)
     replaced: list[RelationKey] = field(default_factory=list)
+    unlinked: list[Link] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -146,6 +149,7 @@ class _Planner:
             *findings.missing_rows(self.without_rows, undefined, stop=not tables),
             *findings.unknown_children(unknown_children),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
+            *findings.rest_of_schemas(self.toc.entries, recreation, self.relations),
             *check_repack(self.session, [table.oid for table in anchors]),
             *check_triggers(self.session, _tables_of(live)),
             *map(Finding.of_risk, trigger_risks(self.session, _tables_of(live), affected.family)),
@@ -156,7 +160,9 @@ class _Planner:
         ]
         data = {table.key: self._data_entries(table.key) for table in tables}
         recreated = replace(self.toc, entries=tuple(recreation.entries))
-        return TablePlan(journal, data, report, recreated, recreation, _leaf_keys(live))
+        return TablePlan(
+            journal, data, report, recreated, recreation, _leaf_keys(live), self._unlinked(left_out)
+        )
 
     def plan_renamed(self) -> TablePlan:
         roots = self._topmost_roots()
@@ -287,6 +293,15 @@ class _Planner:
         ids = {entry.dump_id for entry in needed.entries}
         left_out = [one for one in everything.entries if one.dump_id not in ids and self.existing.lacks(one)]
         return needed, left_out
+
+    def _unlinked(self, left_out: list[Entry]) -> list[Link]:
+        links = []
+        for entry in left_out:
+            child = self.relations.of.get(entry.dump_id)
+            parent = referenced_table(entry) if entry.kind == "FK CONSTRAINT" else None
+            if child and parent and child not in self.definitions:
+                links.append((child, parent))
+        return links
 
     def _missing_objects(self) -> MissingObjects:
         """Return a planner for missing objects, which may also use entries outside the selection."""

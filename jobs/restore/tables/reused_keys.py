@@ -16,8 +16,10 @@ from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.dumpfiles.inventory import RelationKey, qualified_name
 from pgbr.util.text import format_names, pluralize
+
+Link = tuple[RelationKey, RelationKey]  # the child and the parent of a foreign key
 
 NUMBERED_COLUMNS = """
 SELECT attname::text, nspname::text, relname::text FROM pg_attribute
@@ -39,11 +41,12 @@ def reused_key_risks(
     session: Session,
     tables: Sequence[tuple[LiveTable, sql.Composed | None]],
     positions: Sequence[SequencePosition],
+    unlinked: Sequence[Link],
 ) -> Iterator[FoundRisk]:
     """Yield a risk if rows outside the `tables` refer to a new row that an old one has replaced.
 
     Each table comes with a subquery for its previous rows, or None if it was created. `positions` are those
-    of the source's sequences.
+    of the source's sequences. `unlinked` are the foreign keys that only the source has, as after a DROP.
     """
     replaced = [leaf.oid for live, _ in tables for leaf in live.leaves]
     behind = sequences.current_positions(session, sequences.behind(session, positions))
@@ -52,28 +55,44 @@ def reused_key_risks(
     for live, previous in tables:
         if previous is None or not issued:
             continue
-        keys = foreign_keys.incoming_keys(session, queries.with_ancestors(session, [live.table]))
         for column, schema, sequence in session.execute(NUMBERED_COLUMNS, {"oid": live.table.oid}).fetchall():
-            for key in keys:
-                if column not in key.referenced_columns or (schema, sequence) not in issued:
-                    continue
-                referred = sql.SQL(REFERRED_TO).format(
-                    sql.SQL(key.source), key.references("new", "child"), replaced
-                )
+            if (schema, sequence) not in issued:
+                continue
+            for child, same_key, is_referred_to in _children(session, live, column, replaced, unlinked):
                 query = sql.SQL(REUSED).format(
                     table=live.source,
                     previous=previous,
-                    same_key=key.same_key("old", "new"),
+                    same_key=same_key,
                     column=sql.Identifier(column),
                     issued=issued[schema, sequence],
-                    is_referred_to=referred if key.owned else True,  # Another role's rows may be hidden.
+                    is_referred_to=is_referred_to,
                 )
                 ((rows,),) = session.execute(query)
                 if rows:
-                    parents[qualified_name((key.schema, key.table))] += rows
+                    parents[qualified_name(child)] += rows
     if parents:
         message = (
             f"Rows of {format_names(parents)} would belong to other parents. A sequence was set back, so the "
             f"restore replaces {pluralize(parents.total(), 'new row')} with old ones that had the same keys."
         )
         yield FoundRisk("reused-keys", message, sorted(parents), parents.total())
+
+
+def _children(
+    session: Session,
+    live: LiveTable,
+    column: str,
+    replaced: list[int],
+    unlinked: Sequence[Link],
+) -> Iterator[tuple[RelationKey, sql.Composable, sql.Composable | bool]]:
+    """Yield each table that refers to `column`, with the conditions `same_key` and `is_referred_to`."""
+    for key in foreign_keys.incoming_keys(session, queries.with_ancestors(session, [live.table])):
+        if column in key.referenced_columns:
+            referred = sql.SQL(REFERRED_TO).format(
+                sql.SQL(key.source), key.references("new", "child"), replaced
+            )
+            # Another role's rows may be hidden.
+            yield (key.schema, key.table), key.same_key("old", "new"), referred if key.owned else True
+    for child, parent in unlinked:
+        if parent == live.table.key:
+            yield child, sql.SQL("old.{0} = new.{0}").format(sql.Identifier(column)), True

@@ -9,7 +9,7 @@ the caller rolls back, so nothing is resumed then.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
@@ -24,7 +24,7 @@ from jobs.restore.tables.later_definitions import lost_definition_risks, read_de
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.moved_rows import doubled_row_risks, lost_partition_risks
 from jobs.restore.tables.queries import Table
-from jobs.restore.tables.reused_keys import reused_key_risks
+from jobs.restore.tables.reused_keys import Link, reused_key_risks
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.runtime.interface import JobFailed
@@ -145,13 +145,15 @@ class SwitchResult:
     emptied: list[RelationKey]
 
 
-def switch(transaction: Transaction, journal: Journal, risks: RiskLog) -> SwitchResult:
+def switch(
+    transaction: Transaction, journal: Journal, risks: RiskLog, unlinked: Sequence[Link] = ()
+) -> SwitchResult:
     """Exchange the rows of the live tables with those in their undo tables, without committing.
 
     This performs a table restore, undo or redo, and moves the journal to its next generation. It raises
-    `RiskStop` before it advances a sequence.
+    `RiskStop` before it advances a sequence. `unlinked` is for `reused_key_risks`.
     """
-    return _Switch(transaction, journal).run(risks)
+    return _Switch(transaction, journal).run(risks, unlinked)
 
 
 def _lock_tables(session: Session, tables: list[Table]) -> None:
@@ -178,7 +180,7 @@ class _Switch:
         self.outgoing = [table for table in journal.tables if not (table.created and self.restoring)]
         self.incoming = [table for table in journal.tables if self.restoring or not table.created]
 
-    def run(self, risks: RiskLog) -> SwitchResult:
+    def run(self, risks: RiskLog, unlinked: Sequence[Link]) -> SwitchResult:
         affected = self._lock()
         self._as_locked = {table.oid: table for table in affected.family}
         self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
@@ -205,7 +207,7 @@ class _Switch:
             exchanged = self._with_previous_rows()
             risks.add(*doubled_row_risks(self.session, exchanged))
             risks.add(*lost_partition_risks(self.old.filled, [live for live, _ in exchanged]))
-            risks.add(*reused_key_risks(self.session, exchanged, self.old.sequences))
+            risks.add(*reused_key_risks(self.session, exchanged, self.old.sequences, unlinked))
         risks.decide()
         if self.restoring and self.new.created:
             self.new = replace(self.new, definitions=read_definitions(self.session, self.new.created))

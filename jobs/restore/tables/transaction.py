@@ -112,6 +112,17 @@ def translate_server_errors() -> Iterator[None]:
             raise JobFailed(
                 f"Newer objects depend on what would be dropped: {dependents}. Drop them first."
             ) from raised
+        if isinstance(error, psycopg.errors.CheckViolation) and _is_in_default_partition(error):
+            raise JobFailed(
+                f"The default partition {error.diag.schema_name}.{error.diag.table_name} has later rows that "
+                "belong in a partition to recreate. Move them to another table first, and insert them again "
+                "afterwards."
+            ) from raised
         if isinstance(raised, ScriptFailed):
             raise JobFailed(f"The statement {raised.head} failed: {raised.reason.rstrip('.')}.") from raised
         raise JobFailed(f"The server reported: {format_server_error(raised).rstrip('.')}.") from raised
+
+
+def _is_in_default_partition(error: psycopg.Error) -> bool:
+    """The same scan validates a CHECK constraint, whose error has the constraint's name."""
+    return error.diag.source_function == "ATRewriteTable" and not error.diag.constraint_name

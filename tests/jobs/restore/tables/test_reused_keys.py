@@ -43,3 +43,12 @@ def test_restore_has_no_risk_if_no_row_gets_another_parent(make_live, ahead, mis
     live.run(mistake)
     assert live.restore(*(f"--table={table}" for table in tables)).found_risks == []
     assert live.ask("SELECT name FROM customers ORDER BY id") == ["Ann", "Bob", "Cy"]
+
+
+def test_restore_stops_if_the_application_has_recreated_the_parent_without_its_foreign_key(make_live):
+    live = make_live(SHOP)
+    live.run(f"""DELETE FROM orders; DROP TABLE customers CASCADE;
+        CREATE TABLE customers (id serial PRIMARY KEY, name text);
+        INSERT INTO customers (name) VALUES ('New'); {ORDER}""")
+    stopped = live.attempt("--table=customers")
+    assert ([risk.name for risk in stopped.found_risks], live.ask(BUYERS)) == (["reused-keys"], ["New"])

@@ -76,3 +76,48 @@ def test_undo_stops_before_it_doubles_the_rows_of_a_detached_partition(make_live
     live.undo(row)
     live.undo(row, "--redo")
     assert live.ask("SELECT id FROM events ORDER BY id") == [1, 3]
+
+
+def test_partition_whose_range_has_later_rows_says_how_to_make_room(make_live):
+    live = make_live(EVENTS)
+    live.run("DROP TABLE first; INSERT INTO events VALUES (1)")
+    assert "public.others has later rows" in live.attempt("--table=first").error
+
+    live.run("CREATE TABLE later AS TABLE others; DELETE FROM others")
+    live.restore("--table=first")
+    live.run("INSERT INTO events TABLE later")
+    assert live.ask("SELECT id FROM events ORDER BY id") == [1, 1, 3]
+
+
+BILLING = """
+CREATE SCHEMA billing; CREATE TABLE billing.invoices (net int, vat int);
+ALTER DEFAULT PRIVILEGES IN SCHEMA billing GRANT SELECT ON TABLES TO PUBLIC;
+CREATE FUNCTION billing.vat_of(int) RETURNS int LANGUAGE sql AS 'SELECT $1 / 5';
+CREATE FUNCTION billing.add_vat() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN NEW.vat := billing.vat_of(NEW.net); RETURN NEW; END';
+CREATE TRIGGER adds BEFORE INSERT ON billing.invoices FOR EACH ROW EXECUTE FUNCTION billing.add_vat()
+"""
+
+
+def test_table_of_a_dropped_schema_returns_with_what_its_trigger_calls(make_live):
+    live = make_live(BILLING)
+    live.run("DROP SCHEMA billing CASCADE")
+    row = live.restore("--table=billing.*")
+    assert row.found_risks == []
+    assert live.ask("INSERT INTO billing.invoices VALUES (10) RETURNING vat") == [2]
+    assert live.ask("SELECT defaclnamespace::regnamespace::text FROM pg_default_acl") == ["billing"]
+
+    live.undo(row)
+    assert live.ask("SELECT to_regnamespace('billing')") == [None]
+
+
+def test_restore_is_unfinished_if_a_dropped_schema_had_more_than_its_tables(make_live):
+    function = "CREATE FUNCTION billing.is_visible() RETURNS bool LANGUAGE sql AS 'SELECT true'"
+    live = make_live(f"{BILLING}; {function}")
+    live.run("DROP SCHEMA billing CASCADE")
+    row = live.restore("--table=billing.*")
+    assert (row.needs_attention, "billing.is_visible" in str(row.warnings)) == (True, True)
+
+    live.undo(row)
+    assert not live.restore("--schema=billing").needs_attention
+    assert live.ask("SELECT billing.is_visible()") == [True]
