@@ -125,6 +125,15 @@ def missing_rows(
         )
 
 
+def created_empty(keys: Collection[RelationKey]) -> Iterator[Finding]:
+    if keys:
+        yield Shortfall(
+            "warn",
+            f"These tables return without their rows: {_format_keys(keys)}",
+            remedy="If you need the rows, restore them from a backup that has them.",
+        )
+
+
 def unknown_children(children: Collection[RelationKey]) -> Iterator[Finding]:
     if children:
         yield Finding(

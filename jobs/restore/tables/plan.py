@@ -147,6 +147,7 @@ class _Planner:
             *self._conflicts(tables, live, recreation),
             *findings.ownership(not_owned, self._role()),
             *findings.missing_rows(self.without_rows, undefined, stop=not tables),
+            *findings.created_empty(self.without_rows - self.live.keys()),
             *findings.unknown_children(unknown_children),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
             *findings.rest_of_schemas(self.toc.entries, recreation, self.relations),

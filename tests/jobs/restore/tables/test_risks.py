@@ -121,3 +121,10 @@ def test_restore_is_unfinished_if_a_dropped_schema_had_more_than_its_tables(make
     live.undo(row)
     assert not live.restore("--schema=billing").needs_attention
     assert live.ask("SELECT billing.is_visible()") == [True]
+
+
+def test_restore_is_unfinished_if_a_dropped_table_returns_without_its_rows(make_live):
+    live = make_live(f"{NOTES}; INSERT INTO notes VALUES (1)", flags={"exclude_table_data": ["notes"]})
+    live.run("DROP TABLE notes")
+    row = live.restore("--table=notes", "--mode=existing")
+    assert (row.needs_attention, live.ask("TABLE notes")) == (True, [])
