@@ -71,7 +71,7 @@ class RoleCheck:
         found = [*self._check_missing(named, plan), *self._check_unread_script(plan)]
         facts = self.facts
         if not self.is_source_server and (self._creates or self._makes_copy):
-            found += _check_existing_roles(plan)
+            found += _check_existing_roles(plan, self.toc)
         if self._creates:
             found += _describe_plan(plan, facts, is_source=self.is_source_server)
             assumable = plan.names if facts.superuser else set(plan.self_grants)
@@ -337,7 +337,7 @@ def _describe_plan(plan: RolePlan, facts: TargetFacts, *, is_source: bool) -> It
     yield from _describe_omissions(plan, facts)
 
 
-def _check_existing_roles(plan: RolePlan) -> Iterator[Finding]:
+def _check_existing_roles(plan: RolePlan, toc: Toc | None) -> Iterator[Finding]:
     """Report what the roles on another server lack. pgbr changes no existing role."""
     if plan.left_alone:
         yield Shortfall(
@@ -351,6 +351,13 @@ def _check_existing_roles(plan: RolePlan) -> Iterator[Finding]:
             "warn",
             f"Existing roles lack the source's settings: {_list_settings(plan.unset)}",
             remedy="Set those that the application needs with ALTER ROLE ... SET.",
+        )
+    if plan.other_bypass and (toc is None or any(entry.kind == "ROW SECURITY" for entry in toc.entries)):
+        yield Shortfall(
+            "warn",
+            f"These logins have BYPASSRLS on only one of the two servers: {', '.join(plan.other_bypass)}",
+            "They see other rows than in the source.",
+            "Set it as in the source with ALTER ROLE.",
         )
 
 

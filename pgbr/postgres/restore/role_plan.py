@@ -38,6 +38,7 @@ class RolePlan:
     - `left_alone`: the missing memberships between existing roles that give rights in the database. They may
       have been revoked on purpose.
     - `unset`: (role, setting) for the settings that existing logins have only in the source.
+    - `other_bypass`: the existing logins that have BYPASSRLS on only one of the two servers.
     - `passwordless`: the logins whose passwords were not saved, unless the target is known to have them.
     - `doubtful_settings`: (role, setting) for the settings that the connected role probably may not apply.
     """
@@ -52,6 +53,7 @@ class RolePlan:
     unsupported: list[Membership] = field(default_factory=list)
     left_alone: list[Membership] = field(default_factory=list)
     unset: list[tuple[str, str]] = field(default_factory=list)
+    other_bypass: list[str] = field(default_factory=list)
     passwordless: list[str] = field(default_factory=list)
     doubtful_settings: list[tuple[str, str]] = field(default_factory=list)
 
@@ -61,7 +63,9 @@ class RolePlan:
 
     @property
     def has_differences(self) -> bool:
-        return any([self.roles, self.memberships, self.blocked, self.left_alone, self.unset])
+        return any(
+            [self.roles, self.memberships, self.blocked, self.left_alone, self.unset, self.other_bypass]
+        )
 
 
 def plan_roles(
@@ -80,7 +84,11 @@ def plan_roles(
     for name in sorted((relevant & saved.roles.keys()) - superusers - {facts.user}):
         _plan_role(plan, saved.roles[name], grantable, facts, target)
     for name in sorted((with_rights & saved.roles.keys() & facts.roles) - superusers):
-        plan.unset += _unset_settings(saved.roles[name], facts, target)
+        role = saved.roles[name]
+        plan.unset += _unset_settings(role, facts, target)
+        differences = {*role.attributes} ^ {*target.attributes.get(name, ())}
+        if role.is_login and "BYPASSRLS" in differences and name != facts.user:
+            plan.other_bypass.append(name)
     created = plan.names
     plan.required = created & required
     if not facts.superuser:

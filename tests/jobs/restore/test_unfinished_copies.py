@@ -101,3 +101,12 @@ def test_created_role_without_its_attribute_is_unfinished(cli, source, empty):
 
     assert run(empty, "SELECT rolbypassrls FROM pg_roles WHERE rolname = 'batch'") == [False]
     assert (row.needs_attention, risks_of(row)) == (True, {"steps-left": False})
+
+
+def test_login_that_bypasses_row_security_only_in_the_copy_is_unfinished(cli, source, empty):
+    run(empty, f"{ROLES} {JOIN} {SETTING} ALTER ROLE web BYPASSRLS")
+
+    target, row = migrate(cli, source, empty)
+
+    assert run(empty, "TABLE notes", target.name, "web") == [1, 2, 3]
+    assert (row.needs_attention, "BYPASSRLS" in row.found_risks[0].message) == (True, True)
