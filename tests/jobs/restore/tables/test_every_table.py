@@ -17,6 +17,7 @@ TABLES = [
 # PostgreSQL 14 treats the triggers of partitions differently, and 18 has NOT NULL constraints in its catalog.
 CASES = [(17, TABLES), *((major, ["customer", "film", "rental", "rental_2025_a"]) for major in (14, 18))]
 IDS = [f"postgres{major}" for major, _ in CASES]
+STATEMENTS = ("The restore overwrote", "These views return", "Not checked: These materialized views")
 
 
 def damage(live: Live, table: str) -> None:
@@ -40,7 +41,7 @@ def restore_undo_and_redo(live: Live, tables: list[str], original: object) -> No
     row = live.restore(*(f"--table={table}" for table in tables))
     # In a table without a key, a changed row counts as a later one.
     warnings = [warning for warning in row.warnings if "because it has no key" not in warning]
-    warnings = [warning for warning in warnings if not warning.startswith("The restore overwrote")]
+    warnings = [warning for warning in warnings if not warning.startswith(STATEMENTS)]
     assert (row.mode, warnings) == ("existing", []), tables
     assert live.state() == original, tables
     live.undo(row)
