@@ -77,7 +77,7 @@ def check_later_rows(
             OSError,
         ) as error:
             # The error's text may quote row values.
-            log.info("did not count the later rows for %s: %s", stored.key, type(error).__name__)
+            log.debug("did not count the later rows for %s: %s", stored.key, type(error).__name__)
     names = format_names(qualified_name(table.key) for table in plan.journal.tables if not table.created)
     return [uncounted_finding(names, f"The check could not compare the rows in advance. {COUNTED_LATER}")]
 

@@ -20,7 +20,12 @@ from jobs.restore.preflight.column_versions import plan_column_versions
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.extensions import plan_extensions
 from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked, record_risks
-from jobs.restore.preflight.live_state import excluded_tables, missing_rows_risks, replication_risks
+from jobs.restore.preflight.live_state import (
+    excluded_tables,
+    missing_rows_risks,
+    replication_risks,
+    with_live_partitions,
+)
 from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
 from jobs.restore.preflight.money import FormatCheck
@@ -303,14 +308,13 @@ def _find_risks(result: PreflightResult, spec: RestoreSpec, inside: Session | No
     if inside is None or not facts.tables or is_refresh:
         return risks
     incomplete = {*spec.missing_rows.unlogged, *spec.missing_rows.row_security}
-    if spec.backup and (patterns := spec.backup.flags.get("exclude_table_data")):
-        incomplete.update(excluded_tables(inside, toc, patterns))
+    incomplete.update(excluded_tables(inside, toc, spec.backup.flags if spec.backup else {}))
     cleans = spec.mode == "existing" and flags.clean and flags.restores_definitions and not tables
     if tables:
         incomplete &= set(map(qualified_name, tables.replaced))
-    elif cleans and created:
-        incomplete &= set(map(qualified_name, archive_inventory(created).tables))
-    elif spec.mode != "replace":
+    elif cleans and created and incomplete:
+        incomplete &= with_live_partitions(inside, archive_inventory(created).tables)
+    elif spec.mode != "replace" and not (cleans and created):
         return risks
     result.incomplete_tables = sorted(incomplete)
     risks += missing_rows_risks(inside, facts.name, incomplete)

@@ -62,7 +62,7 @@ _ROWS = (
         "rows-missing",
         Effect.STOPS,
         "The target has rows that the source has not saved: those of an unlogged table in a recovery or in "
-        "a standby's dump, or those that a backup left out with `--exclude-table-data`.",
+        "a standby's dump, or those that a dump has excluded.",
         "Restore only the other tables (`--table`), or copy these rows elsewhere first.",
         stops_refreshes=True,
     ),

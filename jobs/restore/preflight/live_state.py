@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
 
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dump.older_backups import matches_any
 from pgbr.postgres.dumpfiles.archive.toc import Toc
-from pgbr.postgres.dumpfiles.inventory import archive_inventory, qualified_name
+from pgbr.postgres.dumpfiles.inventory import RelationKey, archive_inventory, qualified_name
 from pgbr.postgres.introspect.live_tables import has_rows, list_tables
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.util.text import format_names
@@ -17,16 +18,29 @@ ROWS_MISSING = "rows-missing"
 REPLICATION_STOPS = "replication-stops"
 
 
-def excluded_tables(inside: Session, toc: Toc | None, patterns: list[str]) -> Iterator[str]:
-    """Yield the target's tables whose rows a backup lacks, if it had --exclude-table-data `patterns`."""
+def excluded_tables(inside: Session, toc: Toc | None, dumped_with: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the target's tables whose rows a dump has left out. `dumped_with` has a backup's flags."""
+    patterns = [*(dumped_with.get("exclude_tables") or ()), *(dumped_with.get("exclude_table_data") or ())]
+    patterns += [f"{schema}.*" for schema in dumped_with.get("exclude_schemas") or ()]
     dumped = archive_inventory(toc) if toc else None
+    has_some_rows = dumped and dumped.rows and not dumped.rows.keys() >= set(dumped.tables)
+    if not (patterns or has_some_rows):
+        return
     for key, table in list_tables(inside).items():
-        if dumped:
-            is_excluded = key in dumped.tables and key not in dumped.rows
+        if dumped and key in dumped.tables:
+            is_excluded = key not in dumped.rows
         else:  # A script has no table of contents.
             is_excluded = any(matches_any(patterns, qualified_name(one)) for one in (key, *table.ancestors))
         if is_excluded and not table.partitioned:
             yield qualified_name(key)
+
+
+def with_live_partitions(inside: Session, keys: Collection[RelationKey]) -> set[str]:
+    """Return the names of the target's tables that are dropped together with these."""
+    tables = list_tables(inside).items()
+    return {
+        qualified_name(key) for key, table in tables if any(one in keys for one in (key, *table.ancestors))
+    }
 
 
 def missing_rows_risks(inside: Session, database: str, incomplete: Collection[str]) -> Iterator[FoundRisk]:

@@ -10,6 +10,7 @@ from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import CREATED_IF_NEEDED, VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import AffectedTables
+from jobs.risks.found import FoundRisk
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -71,7 +72,7 @@ def conflicts(
             "stop",
             f"Other objects use names that the restore needs: {format_names(map(qualified_name, taken))}",
             "A table that was renamed keeps the names of its indexes and sequences.",
-            f"Rename those objects, or {AS_TABLE_ADVICE}.",
+            f"Rename those objects, or {AS_TABLE_ADVICE}. Give a renamed partition its old name instead.",
         )
     if detached:
         yield Finding(
@@ -123,6 +124,13 @@ def missing_rows(
             f"The source has rows but no definition for {_format_keys(undefined)}",
             "These tables belong to an extension and are not restored.",
         )
+
+
+def renamed_partitions(keys: Collection[RelationKey]) -> Iterator[Finding]:
+    if keys:
+        message = f"The restore would empty {_format_keys(keys)}, which may be an excluded partition."
+        remedy = "If it was renamed, give it its old name again."
+        yield Finding.of_risk(FoundRisk("rows-missing", message, [*map(qualified_name, keys)], remedy=remedy))
 
 
 def created_empty(keys: Collection[RelationKey]) -> Iterator[Finding]:

@@ -147,6 +147,7 @@ class _Planner:
             *self._conflicts(tables, live, recreation),
             *findings.ownership(not_owned, self._role()),
             *findings.missing_rows(self.without_rows, undefined, stop=not tables),
+            *findings.renamed_partitions(self._unmatched_partitions(tables, live)),
             *findings.created_empty(self.without_rows - self.live.keys()),
             *findings.unknown_children(unknown_children),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
@@ -294,6 +295,17 @@ class _Planner:
         ids = {entry.dump_id for entry in needed.entries}
         left_out = [one for one in everything.entries if one.dump_id not in ids and self.existing.lacks(one)]
         return needed, left_out
+
+    def _unmatched_partitions(
+        self, tables: list[RestoredTable], live: dict[RelationKey, LiveTable]
+    ) -> list[RelationKey]:
+        """Return the partitions that the archive lacks, if the target lacks one that is to stay untouched."""
+        found = []
+        for table in tables:
+            present = queries.find_tables(self.session, table.untouched) if table.untouched else []
+            if table.key in live and len(present) < len(table.untouched):
+                found += [one.key for one in live[table.key].leaves if one.key not in self.definitions]
+        return found
 
     def _unlinked(self, left_out: list[Entry]) -> list[Link]:
         links = []

@@ -44,6 +44,12 @@ def test_table_restore_keeps_the_rows_and_needs_no_acceptance(cli, standby):
     assert target.rows() == {"public.orders": ["(1)"], "public.carts": ["(2)"]}
 
 
+def test_replace_stops_before_it_empties_a_table_whose_rows_an_uploaded_archive_excludes(cli):
+    target = cli.target(SHOP)
+    upload = cli.file(cli.backup(target, exclude_table_data=["orders"]))
+    assert "--accept rows-missing" in cli.refused(upload, target, "--mode=replace")
+
+
 @pytest.mark.parametrize("format", ["custom", "plain"])
 def test_replace_stops_before_it_empties_a_table_whose_rows_the_backup_excludes(cli, format):
     target = cli.target("""CREATE TABLE orders AS SELECT 1 AS id;

@@ -128,3 +128,21 @@ def test_restore_is_unfinished_if_a_dropped_table_returns_without_its_rows(make_
     live.run("DROP TABLE notes")
     row = live.restore("--table=notes", "--mode=existing")
     assert (row.needs_attention, live.ask("TABLE notes")) == (True, [])
+
+
+@pytest.mark.parametrize("options", [["--table=events"], ["--mode=replace"], ["--mode=existing", "--clean"]])
+def test_restore_stops_before_it_empties_a_partition_that_the_backup_excluded(make_live, options):
+    live = make_live(EVENTS, flags={"exclude_tables": ["first"]})
+    said = live.enqueue(*options, "--yes")
+    assert (said.code, "--accept rows-missing" in said.err, "public.first" in said.err) == (2, True, True)
+
+
+def test_restore_stops_before_it_empties_an_excluded_partition_that_was_renamed(make_live):
+    live = make_live(EVENTS)
+    live.run("ALTER TABLE first RENAME TO january")
+    options = ("--table=events", "--exclude-table=first")
+    assert "--accept rows-missing" in live.enqueue(*options, "--yes").err
+
+    live.run("ALTER TABLE january RENAME TO first")
+    live.restore(*options)
+    assert live.ask("SELECT id FROM events ORDER BY id") == [1, 3]
