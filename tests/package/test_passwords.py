@@ -72,6 +72,12 @@ def test_connection_string_without_its_option_names_the_option(program, argument
     assert "`--url -`" in error_of(*arguments, program=program)
 
 
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+def test_second_table_after_one_option_is_masked_and_explained():
+    assert "repeat the option" in error_of("restore", "latest", "--into=shop", "--table", "orders", "hunter2")
+
+
 @pytest.mark.parametrize("quoted", [str, str.lower, repr, lambda text: repr(text[:30])])
 @pytest.mark.parametrize(
     "argument",

@@ -163,13 +163,15 @@ def restored_since(row: RestoreJob, session: Session) -> dict[str, str]:
 
     After a repair has completed, every later restore counts, because it may also cross an Undo or Redo.
     """
-    start, end = period_of(row)
+    preview_id = (row.repair or {}).get("preview_id")
+    preview = RestoreJob.objects.filter(id=preview_id).first() if preview_id else None
+    start, end = period_of(preview or row)  # A preview's rows end where "now" was for it.
     # A period has the effect of a restore inside it among its own changes. Transactions do not.
     since = row.completed_at or (start if transactions_of(row.repair or {}) else end)
     restores = RestoreJob.objects.filter(
         target_name=row.target_name, status=Status.COMPLETED, undone_at=None, completed_at__gt=since
     )
-    found = {}
+    found: dict[str, str] = {}
     for other in restores.exclude(mode__in=(REPAIR, PREVIEW, DRILL)).select_related("backup").defer("log"):
         has_mistake = row.completed_at is None and _source_time(other) >= end
         if not has_mistake and _has_same_target(row, other):

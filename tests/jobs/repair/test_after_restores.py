@@ -58,6 +58,16 @@ def test_period_is_not_reverted_after_a_replace_but_a_later_mistake_is(repairs):
     assert shop.run("TABLE visits") == ["home"]
 
 
+def test_preview_is_not_applied_to_a_table_without_a_key_that_was_restored_since(repairs):
+    shop = repairs.start(ACCOUNTS)
+    before = dump(shop)
+    shop.run("DELETE FROM visits")
+    preview = repairs.repair(f"--from={before.id}", "--until=now", "--table=visits", "--preview")
+    restore(repairs, "enqueue_restore", str(before.id), "--table=visits")
+    assert repairs.attempt("--apply", preview.id).status == "failed"
+    assert shop.run("TABLE visits") == ["home"]
+
+
 def test_redo_is_refused_only_after_a_restore_of_the_adjusted_table(repairs):
     shop = repairs.start(ACCOUNTS)
     command = ["enqueue_restore", str(dump(shop).id)]
