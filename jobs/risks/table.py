@@ -207,7 +207,7 @@ _ROWS = (
         "likely-duplicates",
         Effect.STOPS,
         "Rows that would come back resemble inserted rows that the repair leaves in place, as after an "
-        "update of a key, or of a table without one.",
+        "update of a key, or of a table without one. `--allow-duplicates` accepts this.",
         "If the mistake wrote those, revert them too, in a period with `--only deleted,updated,inserted`. If "
         "they are meant to replace the old rows, leave those out with `--where`.",
     ),

@@ -72,7 +72,7 @@ def test_row_that_moved_to_another_partition_is_a_conflict(make_live, until):
     assert "another partition" in failure(live, "--table=orders", *until).error
     repair(live, "--table=orders", *until, "--skip-conflicts")
     assert live.ask(IDS) == [1, 2, 3]
-    repair(live, "--table=orders", *until, "--allow-duplicates", "--accept=likely-duplicates")
+    repair(live, "--table=orders", *until, "--allow-duplicates")
     assert live.ask(IDS) == [1, 1, 2, 3]
 
 

@@ -112,7 +112,9 @@ def test_duplicates_are_searched_before_the_lock_and_counted_from_the_locked_pla
     assert "resemble 2 inserted rows" in str(shop.preview(changes).risks)
     shop.run("INSERT INTO lines VALUES (2)")
     risks = []
-    trace = traced(lambda: risks.extend(shop.repair(changes, skip_conflicts=True).risks))
+    trace = traced(
+        lambda: risks.extend(shop.repair(changes, ["likely-duplicates"], skip_conflicts=True).risks)
+    )
     assert "resemble 1 inserted row " in str(risks)
     assert trace.count("hashtext") == 0
 

@@ -61,7 +61,7 @@ def plan_risks(
     for staged, counts in zip(tables, report.tables, strict=True):
         yield from edited_keys.risks(session, staged, counts, policy.first_xid)
         if counts.inserted:
-            yield from remaining_inserts.risks(session, staged)
+            yield from remaining_inserts.risks(session, staged, is_allowed=policy.allow_duplicates)
         if counts.deleted and last_copies.applies_to(staged):
             yield from last_copies.risks(session, staged, xids, policy.first_xid)
 

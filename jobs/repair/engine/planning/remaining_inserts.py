@@ -41,7 +41,7 @@ def find_similar(session: Session, staged: Staged) -> None:
             staged.similar = list(likeness.matches(likeness.read(staged.plan, "pgbr_n"), remaining))
 
 
-def risks(session: Session, staged: Staged) -> Iterator[FoundRisk]:
+def risks(session: Session, staged: Staged, *, is_allowed: bool) -> Iterator[FoundRisk]:
     """Mark the rows that resemble one that the finished plan inserts, and yield a risk for them."""
     if not staged.similar:
         return
@@ -59,7 +59,7 @@ def risks(session: Session, staged: Staged) -> Iterator[FoundRisk]:
             f"Likely duplicates in {staged.live.name}: the rows that come back resemble "
             f"{pluralize(len(similar), 'inserted row')} that the repair leaves in place."
         )
-        yield FoundRisk("likely-duplicates", message, [staged.live.name], len(similar))
+        yield FoundRisk("likely-duplicates", message, [staged.live.name], len(similar), accepted=is_allowed)
 
 
 def samples(session: Session, staged: Staged) -> Iterator[Sample]:
