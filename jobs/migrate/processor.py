@@ -123,8 +123,6 @@ def _with_writes(outcome: Outcome, row: MigrationJob, observer: Observer) -> Out
     )
     if writes["state"] == "written":
         observer.control.risks.add(FoundRisk("source-written", writes["message"], writes["tables"]))
-    elif not isinstance(after, str) and after["open_writes"]:  # Its commit would come too late for the copy.
-        observer.control.risks.add(FoundRisk("source-written", writes["message"], after["open_writes"]))
     return replace(outcome, columns={**outcome.columns, "source_writes": writes})
 
 

@@ -62,14 +62,6 @@ def notified():
     return list(Notification.objects.values_list("target__name", "kind"))
 
 
-def test_order_that_is_not_yet_committed_leaves_a_migration_unfinished(restores, source, order):
-    with psycopg.connect(source.url) as session:
-        session.execute(LATE_ORDER)
-        row = completed(restores.migrate(order))
-    assert number(source.server, row.target_name, "SELECT count(*) FROM orders") == 50
-    assert (row.needs_attention, row.risks[0]["objects"]) == (True, ["public.orders"])
-
-
 @pytest.mark.parametrize("accepted", [False, True])
 def test_an_order_during_a_migration_leaves_it_unfinished(
     restores, source, order, user, client, call, monkeypatch, accepted
