@@ -2,7 +2,8 @@
 
 pg_dump makes dates, intervals, floats, strings and XML independent of the target's settings. It leaves two
 open: lc_monetary, under which "19,99" is 19.99 or 1999.00, and array_nulls, without which a NULL in an array
-becomes the text "NULL".
+becomes the text "NULL". The server also computes materialized views, generated columns and indexes again,
+which can depend on the time zone and on the text search configuration.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field
 import psycopg
 
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.database_settings import DatabaseSettings
 
 MONETARY = "lc_monetary"
 # These all write 1234.56 as $1,234.56, so a server that lacks one of them can use another.
@@ -27,6 +29,13 @@ SELECT FROM (
     UNION ALL SELECT rngsubtype FROM pg_catalog.pg_range
 ) AS used (type) WHERE type OPERATOR(pg_catalog.=) ANY ('{790,791}'::pg_catalog.oid[]) LIMIT 1
 """
+# A session cannot start with a value that the server lacks, or with a configuration that the dump creates.
+COMPUTING_SETTINGS = {
+    "TimeZone": "SELECT FROM pg_catalog.pg_timezone_names WHERE name ILIKE %s",
+    "default_text_search_config": """
+        SELECT FROM pg_catalog.pg_ts_config
+        WHERE oid < 16384 AND %s IN (cfgname::text, 'pg_catalog.' || cfgname)""",
+}
 
 
 @dataclass(frozen=True)
@@ -51,6 +60,16 @@ class TextFormats:
             if not (self.doubt and uses_money(session)):
                 return []
         return [self.doubt]
+
+
+def computing_settings(session: Session, source: DatabaseSettings) -> dict[str, str]:
+    """Return the source database's settings that computed values can depend on, if the server has them."""
+    found = {}
+    for name, query in COMPUTING_SETTINGS.items():
+        setting = source.settings.get(("", name.lower()))
+        if setting and setting.values and session.execute(query, [setting.values[0]]).rowcount:
+            found[name] = setting.values[0]
+    return found
 
 
 def uses_money(session: Session) -> bool:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
 from jobs.restore.preflight.locales import INSTALL, ServerLocales
 from jobs.restore.target_server.settings_plan import SettingsPlan
-from jobs.restore.text_formats import DOLLARS, MONETARY, TextFormats, uses_money
+from jobs.restore.text_formats import DOLLARS, MONETARY, TextFormats, computing_settings, uses_money
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.database_settings import DatabaseSettings, from_archive, from_manifest, read_settings
@@ -34,7 +34,8 @@ SELECT name, reset_val, source IN ('user', 'client'), EXISTS (
     SELECT FROM pg_catalog.pg_db_role_setting s JOIN pg_catalog.pg_database d ON d.oid = s.setdatabase,
         pg_catalog.unnest(s.setconfig) AS entry
     WHERE d.datname = pg_catalog.current_database() AND pg_catalog.split_part(entry, '=', 1) = name)
-FROM pg_catalog.pg_settings WHERE name IN ('lc_monetary', 'array_nulls')
+FROM pg_catalog.pg_settings
+WHERE name IN ('lc_monetary', 'array_nulls', 'TimeZone', 'default_text_search_config')
 """
 NAME = r'(?:"[^"\n]{1,200}")++|\w++'
 # pg_dump writes each column, attribute and option of a range on its own line.
@@ -90,6 +91,7 @@ class FormatCheck:
         source = _locale_name(self.database.get(SOURCE_KEY, self._recorded or written))
         loaded = self._loadable(written, source)
         wanted = {"array_nulls": "on"} | ({MONETARY: loaded} if loaded else {})
+        wanted |= computing_settings(self.session, self.settings.source)
         formats = TextFormats(wanted, {name: one for name, one in wanted.items() if not self._has(name, one)})
         found = []
         if loaded and SOURCE_KEY in self.database and not source and self._uses_money:

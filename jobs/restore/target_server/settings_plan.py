@@ -131,8 +131,9 @@ def merge(
     source = plan.source.owned_by(own.owner)
     copied: Settings = {}
     for key, setting in source.settings.items():
-        _, setting_name = key
-        if setting_name != READ_ONLY or setting.values == ("off",):
+        role, setting_name = key
+        # A source is often made read-only as a whole before a migration. A single role is meant to stay so.
+        if setting_name != READ_ONLY or setting.values == ("off",) or (role and role != own.owner):
             copied[key] = setting
     wanted = replace(own, settings=copied | own.settings, comment=own.comment or source.comment)
     if mode == "new":

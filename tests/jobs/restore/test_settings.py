@@ -239,6 +239,30 @@ def test_restore_locks_no_role_out_and_warns_if_connect_is_wider_than_in_the_sou
     assert number(server, name, PUBLIC_CONNECTS) is False
 
 
+COMPUTED = """
+ALTER DATABASE THIS SET timezone = 'America/New_York'; SET timezone = 'America/New_York';
+ALTER DATABASE THIS SET default_text_search_config = german; SET default_text_search_config = german;
+ALTER ROLE web IN DATABASE THIS SET default_transaction_read_only = on;
+CREATE FUNCTION day_of(timestamptz) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT $1::date';
+CREATE TABLE sales (at timestamptz, day date GENERATED ALWAYS AS (day_of(at)) STORED, item text);
+INSERT INTO sales (at, item) VALUES ('2026-01-01 23:00', 'Katzen');
+CREATE MATERIALIZED VIEW words AS SELECT to_tsvector(item) FROM sales
+"""
+
+
+@pytest.mark.parametrize(("format_", "mode"), [("custom", "new"), ("custom", "empty"), ("plain", "new")])
+def test_computed_values_and_a_read_only_login_follow_the_settings_of_the_source(
+    restores: Restores, server: servers.TestServer, format_: str, mode: str
+) -> None:
+    backup = back_up(restores, server, create(restores, server, COMPUTED), format=format_)
+    name = restores.name() if mode == "new" else create(restores, server)
+    restore(restores, server, backup, mode, name)
+    assert number(server, name, "SELECT day::text FROM sales") == "2026-01-01"
+    assert number(server, name, "SELECT to_tsvector::text FROM words") == "'katz':1"
+    with psycopg.connect(server.url(name, "web", "web")) as session:
+        assert session.execute("SHOW transaction_read_only").fetchone() == ("on",)
+
+
 def test_a_library_that_the_server_lacks_is_not_preloaded(
     restores: Restores, server: servers.TestServer
 ) -> None:
