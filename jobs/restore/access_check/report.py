@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Set
+from collections.abc import Callable, Iterator, Set
 from functools import partial
 
 from jobs.restore.access_check.compare import Change, Comparison
@@ -58,6 +58,15 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         lines = [f'{format_names(logins_in(found.gains))} gained access in "{database}".']
         lines += [f"- {phrase}." for phrase in describe_changes(found.gains, HIDDEN_ROWS)]
         yield _warning(lines, "To take it away,", statements().take_away(found.gains), CHANGE_TABLES)
+    yield from _definer_warnings(found, losses, statements)
+    yield from _row_security_warnings(found, flags, database, user)
+    if not found.is_refresh:  # A refresh copies the target's.
+        yield from _default_warnings(found.lost_defaults(), found.gained_defaults(), database)
+
+
+def _definer_warnings(
+    found: Comparison, losses: list[Change], statements: Callable[[], Statements]
+) -> Iterator[str]:
     reowned = found.reowned_definers()
     if reowned:
         script = []
@@ -71,9 +80,6 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         otherwise = CHANGE_ROUTINES if others else "run the statements of the earlier warning."
         lines = _describe_definers(found, definers, found.source)
         yield _warning(lines, "To change that,", script, otherwise)
-    yield from _row_security_warnings(found, flags, database, user)
-    if not found.is_refresh:  # A refresh copies the target's.
-        yield from _default_warnings(found.lost_defaults(), found.gained_defaults(), database)
 
 
 def _row_security_warnings(found: Comparison, flags: RestoreFlags, database: str, user: str) -> Iterator[str]:

@@ -335,6 +335,7 @@ def _describe_plan(plan: RolePlan, facts: TargetFacts, *, is_source: bool) -> It
         title = "The restore grants rights that apply to the whole server, as in the source"
         yield Finding("warn", title, f"These are: {', '.join(rights)}.")
     yield from _describe_omissions(plan, facts)
+    yield from _describe_unsaved(plan, facts)
 
 
 def _check_existing_roles(plan: RolePlan, toc: Toc | None) -> Iterator[Finding]:
@@ -391,6 +392,9 @@ def _describe_omissions(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]
             "The job lists those that the server refuses. Have a PostgreSQL superuser set them with ALTER "
             "ROLE.",
         )
+
+
+def _describe_unsaved(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]:
     if plan.passwordless:
         statements = (f"ALTER ROLE {quote_identifier(name)} PASSWORD '...'" for name in plan.passwordless)
         existing = " Existing roles keep any that they have." if facts.roles & {*plan.passwordless} else ""
