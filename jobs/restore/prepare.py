@@ -312,9 +312,12 @@ def _find_risks(result: PreflightResult, spec: RestoreSpec, inside: Session | No
     cleans = spec.mode == "existing" and flags.clean and flags.restores_definitions and not tables
     if tables:
         incomplete &= set(map(qualified_name, tables.replaced))
-    elif cleans and created and incomplete:
-        incomplete &= with_live_partitions(inside, archive_inventory(created).tables)
-    elif spec.mode != "replace" and not (cleans and created):
+    elif cleans and created and toc:
+        recreated = archive_inventory(created).tables
+        # Dropping a table also drops its partitions in the schemas that are not selected.
+        incomplete.update(map(qualified_name, {*archive_inventory(toc).tables} - {*recreated}))
+        incomplete &= with_live_partitions(inside, recreated)
+    elif spec.mode != "replace":
         return risks
     result.incomplete_tables = sorted(incomplete)
     risks += missing_rows_risks(inside, facts.name, incomplete)

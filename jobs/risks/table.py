@@ -70,7 +70,7 @@ _ROWS = (
         "replication-stops",
         Effect.STOPS,
         "The target has an enabled subscription or a logical replication slot, which would no longer serve "
-        "the restored tables.",
+        "the restored tables. Or returning rows would stop a subscriber that receives no deletes.",
         "Drop the subscriptions and slots first, and create them again afterwards.",
         stops_refreshes=True,
     ),
@@ -97,8 +97,8 @@ _ROWS = (
     Risk(
         "definitions-lost",
         Effect.STOPS,
-        "An Undo would drop a recreated table whose privileges, policies, constraints or triggers have "
-        "changed since. Redo creates it as it was in the backup.",
+        "An Undo would drop a recreated table whose privileges, policies, constraints, defaults, triggers "
+        "or publications have changed since. Redo creates it as it was in the backup.",
         "Note those changes, so that you can repeat them after a Redo.",
     ),
     Risk(

@@ -15,7 +15,14 @@ from functools import partial
 
 from jobs.repair.engine.choices import Chosen, mark_kept, refuse_second_time, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
-from jobs.repair.engine.explaining import advice_facts, outline, skipped_triggers, stale_counts, stale_views
+from jobs.repair.engine.explaining import (
+    advice_facts,
+    outline,
+    returning_rows,
+    skipped_triggers,
+    stale_counts,
+    stale_views,
+)
 from jobs.repair.engine.explaining.cautions import (
     interleaved_cautions,
     migration_risks,
@@ -188,6 +195,7 @@ def reverse_changes(
             report = _refuse_conflicts(session, tables, report, policy)
             report.warnings.extend(trees.check_results(session, tables, report))
             report.risks.extend(skipped_triggers.risks(session, tables, report, policy, {}))
+            report.risks.extend(returning_rows.risks(session, tables, report))
             report.risks.extend(plan_risks(session, tables, report, policy))
             report.risks.extend(miscounted)
             _decide(report, risks)
@@ -347,6 +355,7 @@ def _completed(
     report = replace(report, outline=tables_in_order, left_out=chosen.left_out, risks=list(changes.risks))
     report.risks.extend(skipped_triggers.risks(session, chosen.tables, report, policy, changes.left_kinds))
     report.risks.extend(plan_risks(session, chosen.tables, report, policy, changes.xids))
+    report.risks.extend(returning_rows.risks(session, chosen.tables, report))
     report.risks.extend(migration_risks(chosen.tables, report, changes))
     report.risks.extend(stale_views.risks(session, chosen.tables, report, policy.first_xid))
     warnings = list(changes.warnings)

@@ -8,8 +8,9 @@ from typing import Any
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dump.older_backups import matches_any
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.toc import Toc
-from pgbr.postgres.dumpfiles.inventory import RelationKey, archive_inventory, qualified_name
+from pgbr.postgres.dumpfiles.inventory import archive_inventory, qualified_name
 from pgbr.postgres.introspect.live_tables import has_rows, list_tables
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.util.text import format_names
@@ -56,7 +57,7 @@ def missing_rows_risks(inside: Session, database: str, incomplete: Collection[st
         message = (
             f'These tables of "{database}" lose rows that the source has not saved: {format_names(names)}. '
             "The WAL and a standby have no rows of unlogged tables, row security hides rows from a dump, "
-            "and a backup can exclude them."
+            "and a backup or a selection can exclude them."
         )
         yield FoundRisk(ROWS_MISSING, message, names)
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from psycopg import sql
+
 from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
-from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.missing_objects import CREATED_IF_NEEDED, VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import AffectedTables
@@ -133,6 +135,20 @@ def renamed_partitions(keys: Collection[RelationKey]) -> Iterator[Finding]:
         yield Finding.of_risk(FoundRisk("rows-missing", message, [*map(qualified_name, keys)], remedy=remedy))
 
 
+def sequences_behind(positions: Collection[SequencePosition]) -> Iterator[Finding]:
+    """pgbr does not advance these, because it cannot tell which tables get their numbers."""
+    statements = []
+    for position in positions:
+        name = sql.quote(".".join(map(quote_identifier, position.key)))
+        statements.append(f"SELECT setval({name}, {position.value});")
+    if statements:
+        yield Shortfall(
+            "warn",
+            f"Sequences without a table were set back: {_format_keys([one.key for one in positions])}",
+            remedy=f"If restored rows have their numbers, run: {' '.join(statements)}",
+        )
+
+
 def created_empty(keys: Collection[RelationKey]) -> Iterator[Finding]:
     if keys:
         yield Shortfall(
@@ -196,11 +212,11 @@ def effects(
             f"{pluralize(len(notable), 'missing object')} will be recreated",
             f"{_describe_entries(notable, relations)}. Undo drops them again.",
         )
-    if views := [entry for entry in recreation.entries if entry.kind in VIEWS]:
+    views = [(entry.schema, entry.name) for entry in recreation.entries if entry.kind in VIEWS]
+    if views:
         yield Finding(
             "warn",
-            "These views return with their definitions and privileges in the backup: "
-            f"{_format_keys((entry.schema, entry.name) for entry in views)}",
+            f"These views return with their definitions and privileges in the backup: {_format_keys(views)}",
             remedy="If you had dropped one on purpose, drop it again.",
         )
     for entry, reason in recreation.skipped.items():

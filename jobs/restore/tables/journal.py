@@ -82,7 +82,8 @@ class Journal:
     lc_monetary of the steps and of the undo tables' text, or "" for the session's own. `exclusions` keep
     created tables out of publications. `definitions` are those that the created relations got (see
     `later_definitions`), or a repair's columns. `filled` are the tables and partitions from which the last
-    switch saved rows. Journals of 1.5.0 and earlier have neither.
+    switch saved rows. `rewound` has the live positions that were behind the source's before the restore.
+    Journals of 1.5.0 and earlier have none of these three.
 
     The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.engine`).
     """
@@ -103,6 +104,7 @@ class Journal:
     exclusions: list[Exclusion] = field(default_factory=list)
     definitions: dict[str, str] | None = None
     filled: list[RelationKey] = field(default_factory=list)
+    rewound: list[SequencePosition] = field(default_factory=list)
 
     @property
     def is_restored(self) -> bool:
@@ -238,6 +240,7 @@ def _parse_journal(state: dict[str, Any]) -> Journal:
         repair=state.get("repair"),
         exclusions=[Exclusion(name, _parse_key(key)) for name, key in state.get("exclusions", [])],
         definitions=state.get("definitions"),
+        rewound=[_parse_position(position) for position in state.get("rewound", [])],
         filled=_parse_keys(state.get("filled", [])),
     )
 

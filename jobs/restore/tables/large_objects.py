@@ -24,6 +24,8 @@ SELECT FROM {table} AS t WHERE t.{column} >= 16384
 AND NOT EXISTS (SELECT FROM pg_largeobject_metadata m WHERE m.oid = t.{column})
 AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.{column}) LIMIT 1
 """)
+LACKING_MESSAGE = "{} refers to large objects that the database lacks."
+REMEDY = "To get them, restore the source as a new database, and copy them from there."
 
 
 def missing_large_objects(session: Session, journal: Journal, source: Toc) -> Iterator[StepLeft]:
@@ -38,7 +40,5 @@ def missing_large_objects(session: Session, journal: Journal, source: Toc) -> It
             with suspended(session, [live.table], FORCED_ROW_SECURITY):
                 lacking = session.execute(LACKING.format(table=live.source, column=sql.Identifier(column)))
             if lacking.rowcount:
-                yield StepLeft(
-                    f"{qualified_name(live.table.key)}.{column} refers to large objects that the database "
-                    "lacks. To get them, restore the source as a new database, and copy them from there."
-                )
+                name = f"{qualified_name(live.table.key)}.{column}"
+                yield StepLeft(f"{LACKING_MESSAGE.format(name)} {REMEDY}")

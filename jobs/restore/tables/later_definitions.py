@@ -23,6 +23,11 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, LATERAL (
     UNION ALL SELECT 'the constraint ' || conname, '' FROM pg_constraint WHERE conrelid = c.oid
     UNION ALL SELECT 'the trigger ' || tgname, '' FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal
     UNION ALL SELECT 'the unique indexes', indkey::text FROM pg_index WHERE indrelid = c.oid AND indisunique
+    UNION ALL SELECT 'the defaults', concat(adnum, pg_get_expr(adbin, adrelid))
+    FROM pg_attrdef WHERE adrelid = c.oid
+    UNION ALL SELECT 'the NOT NULL columns', attname::text
+    FROM pg_attribute WHERE attrelid = c.oid AND attnotnull AND attnum > 0
+    UNION ALL SELECT 'the publications', prpubid::text FROM pg_publication_rel WHERE prrelid = c.oid
 ) AS parts (part, detail)
 WHERE c.oid = ANY (%s::oid[]) AND NOT relispartition GROUP BY 1
 """

@@ -13,7 +13,8 @@ from jobs.restore.tables import queries
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.dumpfiles.inventory import RelationKey, qualified_name
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names, pluralize
 
 # A partition's root, and the columns of its primary key that no move changes, if one of them is generated.

@@ -10,7 +10,7 @@ from psycopg import sql
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import as_table, findings, queries, sequences
 from jobs.restore.tables.exclusions import Exclusion, plan_exclusions
-from jobs.restore.tables.journal import Journal, RestoredTable, Step
+from jobs.restore.tables.journal import Journal, RestoredTable, SequencePosition, Step
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
@@ -148,6 +148,7 @@ class _Planner:
             *findings.ownership(not_owned, self._role()),
             *findings.missing_rows(self.without_rows, undefined, stop=not tables),
             *findings.renamed_partitions(self._unmatched_partitions(tables, live)),
+            *findings.sequences_behind(self._other_sequences_behind(journal)),
             *findings.created_empty(self.without_rows - self.live.keys()),
             *findings.unknown_children(unknown_children),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
@@ -341,13 +342,22 @@ class _Planner:
         members: set[RelationKey] = set()
         for table in tables:
             members |= self._members(table.key)
-        detached = (members & self.live.keys()) - attached
+        detached = (members & self.live.keys()) - attached | self._former_children(live)
         blocked = {
             describe(entry, self.relations): reason
             for entry, reason in recreation.skipped.items()
             if entry.kind == "TABLE"
         }
         return list(findings.conflicts(taken, detached, blocked))
+
+    def _former_children(self, live: dict[RelationKey, LiveTable]) -> set[RelationKey]:
+        """Return the selected tables that inherit from a selected one only in the archive."""
+        children: set[RelationKey] = set()
+        for parent in live:
+            children.update(live.keys() & self.relations.children.get(parent, ()))
+        if not children:
+            return set()
+        return children - {child.key for child in queries.child_tables(self.session, _tables_of(live))}
 
     def _taken_names(self, recreation: Recreation) -> list[RelationKey]:
         """Return the names of indexes, identity sequences and tables that other relations already have."""
@@ -382,6 +392,14 @@ class _Planner:
             if key in keys
             for one in states
         ]
+
+    def _other_sequences_behind(self, journal: Journal) -> list[SequencePosition]:
+        """Return the source's positions for the sequences that no table has, if they were set back since."""
+        used = {position.key for position in journal.sequences} | self.relations.table.keys()
+        entries = [
+            entry for entry in self.toc.entries if entry.kind == "SEQUENCE SET" and _key(entry) not in used
+        ]
+        return sequences.set_back(self.session, sequences.positions_in(entries))
 
     def _undo_schema(self, tables: list[RelationKey]) -> tuple[str, list[Finding]]:
         """Return the schema for the undo tables ("" for a new one) and any blocking findings.

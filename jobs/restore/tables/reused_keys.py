@@ -12,11 +12,12 @@ from collections.abc import Iterator, Sequence
 from psycopg import sql
 
 from jobs.restore.tables import foreign_keys, queries, sequences
-from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.dumpfiles.inventory import RelationKey, qualified_name
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names, pluralize
 
 Link = tuple[RelationKey, RelationKey]  # the child and the parent of a foreign key
@@ -31,26 +32,32 @@ AND atttypid = ANY ('{int2,int4,int8}'::regtype[])
 # Recovery leaves a sequence ahead of the live one, so only a key of the source shows that it was set back.
 REUSED = """
 SELECT count(*) FROM {table} AS old JOIN {previous} AS new ON {same_key}
-WHERE new.{column} <= {issued} AND {issued} < (SELECT max({column}) FROM {table})
+WHERE new.{column} <= {issued} AND {issued} < (SELECT max({column}) FROM {source} AS source)
 AND ROW(old.*)::text <> ROW(new.*)::text AND {is_referred_to}
 """
-REFERRED_TO = "EXISTS (SELECT FROM {} AS child WHERE {} AND child.tableoid <> ALL ({}::oid[]))"
+REFERRED_TO = "EXISTS (SELECT FROM {} AS child WHERE {} AND {} AND child.tableoid <> ALL ({}::oid[]))"
+
+
+def rewound_sequences(session: Session, positions: Sequence[SequencePosition]) -> list[SequencePosition]:
+    """Return the live positions of the sequences that are behind the source's `positions`."""
+    return sequences.current_positions(session, sequences.behind(session, positions))
 
 
 def reused_key_risks(
     session: Session,
     tables: Sequence[tuple[LiveTable, sql.Composed | None]],
-    positions: Sequence[SequencePosition],
+    journal: Journal,
     unlinked: Sequence[Link],
 ) -> Iterator[FoundRisk]:
     """Yield a risk if rows outside the `tables` refer to a new row that an old one has replaced.
 
-    Each table comes with a subquery for its previous rows, or None if it was created. `positions` are those
-    of the source's sequences. `unlinked` are the foreign keys that only the source has, as after a DROP.
+    Each table comes with a subquery for its previous rows, or None if it was created. `journal` is the new
+    generation. `unlinked` are the foreign keys that only the source has, as after a DROP.
     """
     replaced = [leaf.oid for live, _ in tables for leaf in live.leaves]
-    behind = sequences.current_positions(session, sequences.behind(session, positions))
-    issued = {position.key: position.last_issued for position in behind}
+    issued = {position.key: position.last_issued for position in journal.rewound}
+    # The children from before the last switch return to the parents that they had.
+    is_later = _written_after(session, journal) if issued and journal.generation > 1 else sql.SQL("true")
     parents: Counter[str] = Counter()
     for live, previous in tables:
         if previous is None or not issued:
@@ -58,10 +65,13 @@ def reused_key_risks(
         for column, schema, sequence in session.execute(NUMBERED_COLUMNS, {"oid": live.table.oid}).fetchall():
             if (schema, sequence) not in issued:
                 continue
-            for child, same_key, is_referred_to in _children(session, live, column, replaced, unlinked):
+            for child, same_key, is_referred_to in _children(
+                session, live, column, replaced, unlinked, is_later
+            ):
                 query = sql.SQL(REUSED).format(
                     table=live.source,
                     previous=previous,
+                    source=live.source if journal.is_restored else previous,
                     same_key=same_key,
                     column=sql.Identifier(column),
                     issued=issued[schema, sequence],
@@ -72,10 +82,16 @@ def reused_key_risks(
                     parents[qualified_name(child)] += rows
     if parents:
         message = (
-            f"Rows of {format_names(parents)} would belong to other parents. A sequence was set back, so the "
-            f"restore replaces {pluralize(parents.total(), 'new row')} with old ones that had the same keys."
+            f"Rows of {format_names(parents)} would belong to other parents. A sequence was set back, so "
+            f"{pluralize(parents.total(), 'row')} would be replaced with others that have the same keys."
         )
         yield FoundRisk("reused-keys", message, sorted(parents), parents.total())
+
+
+def _written_after(session: Session, journal: Journal) -> sql.Composed:
+    """Return the condition that the row `child` is newer than the journal's last generation."""
+    ((age,),) = session.execute(sql.SQL("SELECT age(xmin) FROM {}").format(journal.identifier))
+    return sql.SQL("age(child.xmin) < {}").format(age)
 
 
 def _children(
@@ -84,12 +100,13 @@ def _children(
     column: str,
     replaced: list[int],
     unlinked: Sequence[Link],
+    is_later: sql.Composable,
 ) -> Iterator[tuple[RelationKey, sql.Composable, sql.Composable | bool]]:
     """Yield each table that refers to `column`, with the conditions `same_key` and `is_referred_to`."""
     for key in foreign_keys.incoming_keys(session, queries.with_ancestors(session, [live.table])):
         if column in key.referenced_columns:
             referred = sql.SQL(REFERRED_TO).format(
-                sql.SQL(key.source), key.references("new", "child"), replaced
+                sql.SQL(key.source), key.references("new", "child"), is_later, replaced
             )
             # Another role's rows may be hidden.
             yield (key.schema, key.table), key.same_key("old", "new"), referred if key.owned else True

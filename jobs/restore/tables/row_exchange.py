@@ -24,7 +24,8 @@ from jobs.restore.tables.later_definitions import lost_definition_risks, read_de
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.moved_rows import doubled_row_risks, lost_partition_risks
 from jobs.restore.tables.queries import Table
-from jobs.restore.tables.reused_keys import Link, reused_key_risks
+from jobs.restore.tables.reused_keys import Link, reused_key_risks, rewound_sequences
+from jobs.restore.tables.subscribers import subscriber_risks
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.runtime.interface import JobFailed
@@ -182,6 +183,7 @@ class _Switch:
 
     def run(self, risks: RiskLog, unlinked: Sequence[Link]) -> SwitchResult:
         affected = self._lock()
+        risks.add(*subscriber_risks(self.session, [self._live_table(one).table for one in self.outgoing]))
         self._as_locked = {table.oid: table for table in affected.family}
         self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
         dropped: list[RelationKey] = []
@@ -207,7 +209,9 @@ class _Switch:
             exchanged = self._with_previous_rows()
             risks.add(*doubled_row_risks(self.session, exchanged))
             risks.add(*lost_partition_risks(self.old.filled, [live for live, _ in exchanged]))
-            risks.add(*reused_key_risks(self.session, exchanged, self.old.sequences, unlinked))
+            if self.old.generation == 0:
+                self.new = replace(self.new, rewound=rewound_sequences(self.session, self.old.sequences))
+            risks.add(*reused_key_risks(self.session, exchanged, self.new, unlinked))
         risks.decide()
         if self.restoring and self.new.created:
             self.new = replace(self.new, definitions=read_definitions(self.session, self.new.created))

@@ -27,7 +27,9 @@ def trigger_risks(
         return
     changed = {table.oid for table in queries.with_ancestors(session, replaced)}
     restored = {table.oid for table in family}
-    sentences, missed, views = [], set(), set()
+    sentences = []
+    missed: set[str] = set()
+    views: set[str] = set()
     for trigger in read_triggers(session):
         if trigger.table.oid in changed:
             views.update(view.name for view in trigger.views)

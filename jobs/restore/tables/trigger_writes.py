@@ -15,7 +15,8 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
-from pgbr.postgres.dumpfiles.inventory import RelationKey, qualified_name
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 
 # ruff: noqa: S608  the queries are built from constants
 

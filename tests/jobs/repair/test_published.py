@@ -7,6 +7,7 @@ from psycopg import sql
 
 from jobs.restore.tables import crash_copy, journal
 from jobs.restore.tables.transaction import Transaction
+from jobs.runtime.risk_log import RiskStop
 from tests import servers
 from tests.jobs.backup.standbys import DATABASE, replicated
 from tests.jobs.repair.rows import Shop
@@ -148,3 +149,16 @@ def test_undo_tables_are_logged_again_once_no_publication_covers_them(shop):
     shop.reverse()
     kinds = "SELECT DISTINCT relkind::text, relpersistence::text FROM pg_class WHERE relname ~ '^pgbr_undo'"
     assert shop.ask(kinds) == [("r", "p")]
+
+
+def test_rows_do_not_return_to_a_subscriber_that_still_has_them(publisher):
+    publisher.run(NOTES + ROWS)
+    publisher.run(f"{EVERYTHING} WITH (publish = 'insert, update')", SUPERUSER)
+    publisher.run("SELECT pg_create_logical_replication_slot('warehouse', 'pgoutput')", SUPERUSER)
+    assert publisher.repair(publisher.mistake("UPDATE notes SET body = NULL")).risks == []
+
+    changes = publisher.mistake("DELETE FROM notes")
+    with pytest.raises(RiskStop, match="replication-stops"):
+        publisher.repair(changes)
+    publisher.repair(changes, accept=["replication-stops"])
+    assert publisher.ask("SELECT count(*) FROM notes") == [20]

@@ -243,3 +243,22 @@ def test_view_that_the_mistake_refreshed_leaves_the_job_unfinished(repairs):
     mistake = shop.commit(f"{WRONG_PRICES}; REFRESH MATERIALIZED VIEW offers")
     assert risks_of(repairs.repair(*each(mistake), "--accept=stale-views")) == {"stale-views": True}
     assert shop.run("SELECT max(price) FROM products UNION ALL TABLE offers") == [20, 2000]
+
+
+def test_rows_whose_large_objects_are_gone_leave_the_repair_unfinished(shop):
+    shop.run("CREATE TABLE files AS SELECT n AS uid, lo_create(0) AS content FROM generate_series(1, 2) n")
+    assert shop.repair(shop.mistake("DELETE FROM files WHERE uid = 1")).risks == []
+    report = shop.repair(shop.mistake("SELECT lo_unlink(content) FROM files; DELETE FROM files"))
+    assert [(risk.name, risk.objects) for risk in report.risks] == [("steps-left", ["public.files.content"])]
+
+
+def test_rows_of_a_detached_partition_do_not_return_as_copies(repairs):
+    shop = repairs.start("""
+        CREATE TABLE events (id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE early PARTITION OF events FOR VALUES IN (1);
+        CREATE TABLE rest PARTITION OF events DEFAULT;
+        INSERT INTO events VALUES (1), (2)""")
+    options = make_mistake(shop, "backup", "DELETE FROM rest; ALTER TABLE events DETACH PARTITION early")
+    assert "were detached" in repairs.enqueue(*options, "--table=events").err
+    repairs.repair(*options, "--table=rest")
+    assert shop.run("TABLE events") == [2]

@@ -183,6 +183,12 @@ def by_live_root(session: Session, dump: DumpedTables) -> dict[Table, list[Relat
         if nearest not in roots:
             roots[nearest] = partition_root(session, live[nearest])
         found.setdefault(roots[nearest], []).append(key)
+    attached = {table.key for table in queries.with_partitions(session, list(found))}
+    if detached := [qualified_name(key) for key in dump.selected if key in live and key not in attached]:
+        raise JobFailed(
+            f"These partitions were detached, and their rows would be doubled: {format_names(detached)}. "
+            "Attach them again, or select only the other partitions with `--table`."
+        )
     return found
 
 

@@ -52,3 +52,12 @@ def test_restore_stops_if_the_application_has_recreated_the_parent_without_its_f
         INSERT INTO customers (name) VALUES ('New'); {ORDER}""")
     stopped = live.attempt("--table=customers")
     assert ([risk.name for risk in stopped.found_risks], live.ask(BUYERS)) == (["reused-keys"], ["New"])
+
+
+def test_undo_stops_before_it_gives_a_later_order_to_another_customer(make_live):
+    live = make_live(SHOP)
+    live.run(RESET)
+    row = live.restore("--table=customers")
+    live.run(ORDER)
+    assert "--accept reused-keys" in live.command("undo_restore", str(row.id), "--yes").err
+    assert live.ask(BUYERS) == ["Ann"]

@@ -40,6 +40,7 @@ def test_restore_stops_if_a_trigger_keeps_a_total_in_another_table(make_live):
         "REVOKE DELETE ON notes FROM PUBLIC",
         "ALTER TABLE notes ENABLE ROW LEVEL SECURITY",
         "ALTER TABLE notes ADD CHECK (id > 0)",
+        "ALTER TABLE notes ALTER id SET DEFAULT 7",
     ],
 )
 def test_undo_stops_before_it_loses_a_later_rule_of_a_recreated_table(make_live, change):
@@ -146,3 +147,28 @@ def test_restore_stops_before_it_empties_an_excluded_partition_that_was_renamed(
     live.run("ALTER TABLE january RENAME TO first")
     live.restore(*options)
     assert live.ask("SELECT id FROM events ORDER BY id") == [1, 3]
+
+
+def test_clean_restore_stops_before_it_drops_a_partition_in_another_schema(make_live):
+    live = make_live(f"{EVENTS}; CREATE SCHEMA cold; ALTER TABLE first SET SCHEMA cold")
+    said = live.enqueue("--schema=public", "--clean", "--mode=existing", "--yes")
+    assert (said.code, "--accept rows-missing" in said.err) == (2, True)
+
+
+def test_restore_leaves_a_former_child_alone(make_live):
+    live = make_live("CREATE TABLE log (n int); CREATE TABLE old () INHERITS (log)")
+    live.run("ALTER TABLE old NO INHERIT log; INSERT INTO old VALUES (1)")
+    assert "separate tables now: public.old" in live.enqueue("--table=log", "--yes").err
+    live.restore("--table=log", "--exclude-table=old")
+    assert live.ask("TABLE old") == [1]
+
+
+def test_restore_is_unfinished_if_a_sequence_without_a_table_was_restarted(make_live):
+    live = make_live(f"{NOTES}; CREATE SEQUENCE ids; INSERT INTO notes VALUES (nextval('ids'))")
+    assert live.restore("--table=notes").found_risks == []
+    live.run("TRUNCATE notes; ALTER SEQUENCE ids RESTART")
+    row = live.restore("--table=notes")
+    assert row.needs_attention
+
+    live.run(" ".join(row.warnings).partition("run: ")[2].partition(";")[0])
+    assert live.ask("INSERT INTO notes VALUES (nextval('ids')) RETURNING id") == [2]
