@@ -12,7 +12,7 @@ import psycopg
 from jobs.restore.analyze import analyze_database, cancellable_session
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import PreparedRestore
-from jobs.restore.refresh import derived, policies, publications, settings
+from jobs.restore.refresh import derived, foreign_servers, policies, publications, settings
 from jobs.restore.refresh.access import Notes, TargetAccess
 from jobs.restore.refresh.script import (
     TARGET_SETTING,
@@ -22,7 +22,7 @@ from jobs.restore.refresh.script import (
     script_warnings,
 )
 from jobs.restore.refresh.triggers import TriggerGuard
-from jobs.restore.steps_left import StepLeft, note_unchecked
+from jobs.restore.steps_left import note_unchecked
 from jobs.restore.target_server.create import owner_of
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
@@ -41,7 +41,6 @@ from pgbr.util.text import format_names
 
 EXTENSIONS = "SELECT extname::text, pg_get_userbyid(extowner)::text FROM pg_extension WHERE oid >= 16384"
 EXTENSIONS_MOVED = "These extensions now belong to pgbr's role", "Use that role to update or drop them."
-USER_MAPPINGS = "SELECT usename::text, srvname::text FROM pg_user_mappings"
 FORCED_TABLES = "SELECT oid FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)"
 TABLE_NAMES = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY(%s::oid[])"
 OTHER_LOGINS = """
@@ -111,6 +110,8 @@ class _Steps:
         with self._session(name) as session:
             set_for_session(session, loader.plan.formats.settings)
             own_policies.create(session)
+            with self._session(target) as old:
+                foreign_servers.keep_options(old, session)
         with self._session(name) as session:
             access.copy_defaults(session)
             access.apply(session)  # This comes first, so that the SQL's GRANT and REVOKE have the last word.
@@ -136,7 +137,7 @@ class _Steps:
                 if lost := list(publications.keep_publications(loader, old, session)):
                     loader.control.risks.add(FoundRisk("publication-lost", "\n".join(lost), count=len(lost)))
                 _note_moved_extensions(old, session, notes)
-                loader.warnings += _lost_mappings(old, session)
+                loader.warnings += foreign_servers.lost_mappings(old, session)
         for (title, advice), labels in notes.items():
             loader.warnings.append(f"{title}: {format_names(labels)}. {advice}")
         self.last_check()
@@ -165,12 +166,6 @@ def _note_moved_extensions(old: Session, new: Session, notes: Notes) -> None:
     for name, owner in new.execute(EXTENSIONS):
         if owners.get(name, owner) != owner:  # PostgreSQL has no ALTER EXTENSION ... OWNER TO.
             notes[EXTENSIONS_MOVED].append(name)
-
-
-def _lost_mappings(old: Session, new: Session) -> Iterator[StepLeft]:
-    if lost := set(old.execute(USER_MAPPINGS)) - set(new.execute(USER_MAPPINGS)):
-        names = format_names(f"{role} on {server}" for role, server in lost)
-        yield StepLeft(f"The target has lost its user mappings for {names}. Create them in the refresh SQL.")
 
 
 def _exposure_warnings(session: Session) -> Iterator[str]:

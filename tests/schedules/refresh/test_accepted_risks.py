@@ -5,6 +5,7 @@ import pytest
 from jobs.models import ActivityEvent, BackupJob, Notification
 from jobs.notifications import outbox
 from schedules.models import Schedule
+from tests import servers
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.config.conftest import apply as apply
 from tests.dashboard.management.conftest import call as call
@@ -81,3 +82,18 @@ def test_a_refresh_that_loses_a_user_mapping_of_its_target_is_unfinished(site):
     assert site.sql("TABLE pg_user_mappings") == []
     assert [(risk.name, "analyst on s" in risk.message) for risk in row.found_risks] == [("steps-left", True)]
     assert completed(site.refresh()).found_risks == []
+
+
+def test_a_refresh_keeps_the_address_of_its_targets_foreign_server(site):
+    site.edit(refresh_target=site.register("staging", servers.SUPERUSER))
+    server = "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER crm FOREIGN DATA WRAPPER w OPTIONS ({})"
+    site.sql(server.format("host 'staging', port '1'"))
+    site.sql(server.format("host 'production', dbname 'crm'"), "shop")
+    try:
+        completed(site.refresh())
+    finally:
+        site.sql("DROP FOREIGN DATA WRAPPER w CASCADE", "shop")
+    assert site.sql("SELECT unnest(srvoptions) FROM pg_foreign_server ORDER BY 1") == [
+        ("host=staging",),
+        ("port=1",),
+    ]
