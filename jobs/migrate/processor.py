@@ -48,6 +48,7 @@ from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import mode_problems
+from pgbr.util.text import format_names
 
 SINGLE_JOB_MESSAGE = "`--jobs`: Parallel jobs require a staged migration (`--staged`)."
 EXISTING_JOBS_MESSAGE = (
@@ -123,6 +124,9 @@ def _with_writes(outcome: Outcome, row: MigrationJob, observer: Observer) -> Out
     )
     if writes["state"] == "written":
         observer.control.risks.add(FoundRisk("source-written", writes["message"], writes["tables"]))
+    if not isinstance(after, str) and scope_of(row.flags.get("dump")).is_full and after["replication"]:
+        message = f"Logical replication does not move to the target: {format_names(after['replication'])}."
+        observer.control.risks.add(FoundRisk("replication-left", message, after["replication"]))
     return replace(outcome, columns={**outcome.columns, "source_writes": writes})
 
 

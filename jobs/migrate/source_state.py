@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from pgbr.postgres.client.connection.session import (
     Session,
@@ -29,8 +29,10 @@ BATCH = 100  # Relations per transaction, each of which takes locks.
 
 SERVER = """
 SELECT oid, pg_is_in_recovery(),
-    extract(epoch FROM pg_postmaster_start_time()) || ' ' || txid_current_snapshot()
-FROM pg_database WHERE datname = current_database()
+    extract(epoch FROM pg_postmaster_start_time()) || ' ' || txid_current_snapshot(),
+    ARRAY(SELECT subname::text FROM pg_subscription WHERE subdbid = d.oid AND subenabled
+        UNION ALL SELECT slot_name::text FROM pg_replication_slots WHERE datoid = d.oid AND NOT temporary)
+FROM pg_database d WHERE datname = current_database()
 """
 LOCKED = """
 SELECT relation FROM pg_locks WHERE locktype = 'relation'
@@ -96,13 +98,14 @@ class SourceState(TypedDict):
     relations: dict[str, Relation]  # By OID.
     open_writes: list[str]  # The tables that uncommitted transactions have written to.
     sessions: int  # Those of other programs.
+    replication: NotRequired[list[str]]  # Its enabled subscriptions and logical slots.
 
 
 def read_state(session: Session, scan_bytes: int) -> SourceState:
     """Summarize a database, reading its smallest tables up to `scan_bytes` in total. Raise `QueryFailed`."""
     # Locks are read before rows, so that a transaction that commits meanwhile shows in one of them.
     with read_only_transaction(session, lock_seconds=1):
-        oid, is_standby, first = session.execute(SERVER).fetchall()[0]
+        oid, is_standby, first, replication = session.execute(SERVER).fetchall()[0]
         rows = session.execute(RELATIONS, []).fetchall()
     relations: dict[str, Relation] = {}
     queries, open_writes = [], []
@@ -125,7 +128,7 @@ def read_state(session: Session, scan_bytes: int) -> SourceState:
     with read_only_transaction(session, lock_seconds=1):
         definitions = _read_definitions(session)
         sessions = session.execute(OTHER_SESSIONS).fetchall()[0][0]
-        _, _, last = session.execute(SERVER).fetchall()[0]
+        _, _, last, _ = session.execute(SERVER).fetchall()[0]
     return SourceState(
         identity=f"{system_identifier(session)} {oid}",
         is_standby=is_standby,
@@ -134,6 +137,7 @@ def read_state(session: Session, scan_bytes: int) -> SourceState:
         relations=relations,
         open_writes=open_writes,
         sessions=sessions,
+        replication=replication,
     )
 
 

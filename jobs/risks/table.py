@@ -176,6 +176,12 @@ _ROWS = (
         "Migrate the whole database from the primary.",
     ),
     Risk(
+        "replication-left",
+        Effect.UNFINISHED,
+        "A migration's source has an enabled subscription or a logical replication slot, which stays there.",
+        "When you switch over, create the slots in the target and enable its subscriptions.",
+    ),
+    Risk(
         "publication-lost",
         Effect.UNFINISHED,
         "A refresh could not keep one of the target's publications.",

@@ -186,3 +186,18 @@ def test_rerun_of_an_unfinished_migration_replaces_its_copy_once_that_is_confirm
 
     assert not completed(MigrationJob.objects.latest("created_at")).unfinished
     assert number(source.server, row.target_name, "SELECT count(*) FROM orders") == 51
+
+
+def test_subscription_that_stays_with_the_source_leaves_a_migration_unfinished(restores, source, order):
+    options = "WITH (connect = false, slot_name = 'feed')"
+    with psycopg.connect(source.server.superuser_url(source.name), autocommit=True) as session:
+        session.execute(f"CREATE SUBSCRIPTION feed CONNECTION 'host=/nonexistent' PUBLICATION p {options}")
+        try:
+            session.execute("ALTER SUBSCRIPTION feed ENABLE")
+            row = completed(restores.migrate(order))
+            accepted = replace(order, target_name=restores.name(), accept=["replication-left"])
+            assert not completed(restores.migrate(accepted)).needs_attention
+        finally:
+            session.execute("ALTER SUBSCRIPTION feed DISABLE; ALTER SUBSCRIPTION feed SET (slot_name = NONE)")
+            session.execute("DROP SUBSCRIPTION feed")
+    assert (row.needs_attention, row.risks[0]["objects"]) == (True, ["feed"])
