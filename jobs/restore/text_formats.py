@@ -9,7 +9,7 @@ which can depend on the time zone and on the text search configuration.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -17,6 +17,7 @@ import psycopg
 
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import DatabaseSettings
+from pgbr.postgres.dumpfiles.archive.entry import Entry
 
 MONETARY = "lc_monetary"
 # These all write 1234.56 as $1,234.56, so a server that lacks one of them can use another.
@@ -62,12 +63,19 @@ class TextFormats:
         return [self.doubt]
 
 
-def computing_settings(session: Session, source: DatabaseSettings) -> dict[str, str]:
+def computing_settings(
+    session: Session, source: DatabaseSettings, entries: Iterable[Entry]
+) -> dict[str, str]:
     """Return the source database's settings that computed values can depend on, if the server has them."""
     found = {}
     for name, query in COMPUTING_SETTINGS.items():
         setting = source.settings.get(("", name.lower()))
         if setting and setting.values and session.execute(query, [setting.values[0]]).rowcount:
+            found[name] = setting.values[0]
+    # An application's own setting may be a secret, so it is passed on only if a view reads it.
+    views = " ".join(entry.definition.lower() for entry in entries if entry.kind.endswith("VIEW"))
+    for (role, name), setting in source.settings.items():
+        if not role and "." in name and setting.values and f"current_setting('{name}'" in views:
             found[name] = setting.values[0]
     return found
 

@@ -400,14 +400,16 @@ def _describe_unsaved(plan: RolePlan, facts: TargetFacts) -> Iterator[Finding]:
         existing = " Existing roles keep any that they have." if facts.roles & {*plan.passwordless} else ""
         # Otherwise the source may use no passwords at all.
         had_password = any("PASSWORD" in role.omitted for role in plan.roles)
-        yield (Shortfall if had_password else Finding)(
+        kind = Shortfall if had_password else Finding
+        yield kind(
             "warn",
             f"These logins return without a password: {', '.join(plan.passwordless)}",
             "The saved role definitions lack them. Only a role that can read pg_authid saves passwords, and "
             f"an unencrypted backup has only those of the database's own roles.{existing}",
             f"Set each password after the restore: {_list_statements(statements)}",
         )
-    if names := [role.name for role in plan.roles if "SETTINGS" in role.omitted]:
+    names = [role.name for role in plan.roles if "SETTINGS" in role.omitted]
+    if names:
         yield Shortfall(
             "warn",
             f"These roles return without their settings: {', '.join(names)}",

@@ -91,7 +91,7 @@ class FormatCheck:
         source = _locale_name(self.database.get(SOURCE_KEY, self._recorded or written))
         loaded = self._loadable(written, source)
         wanted = {"array_nulls": "on"} | ({MONETARY: loaded} if loaded else {})
-        wanted |= computing_settings(self.session, self.settings.source)
+        wanted |= computing_settings(self.session, self.settings.source, self._entries)
         formats = TextFormats(wanted, {name: one for name, one in wanted.items() if not self._has(name, one)})
         found = []
         if loaded and SOURCE_KEY in self.database and not source and self._uses_money:

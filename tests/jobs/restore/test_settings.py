@@ -243,10 +243,11 @@ COMPUTED = """
 ALTER DATABASE THIS SET timezone = 'America/New_York'; SET timezone = 'America/New_York';
 ALTER DATABASE THIS SET default_text_search_config = german; SET default_text_search_config = german;
 ALTER ROLE web IN DATABASE THIS SET default_transaction_read_only = on;
+ALTER DATABASE THIS SET app.vat = 20;
 CREATE FUNCTION day_of(timestamptz) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT $1::date';
 CREATE TABLE sales (at timestamptz, day date GENERATED ALWAYS AS (day_of(at)) STORED, item text);
 INSERT INTO sales (at, item) VALUES ('2026-01-01 23:00', 'Katzen');
-CREATE MATERIALIZED VIEW words AS SELECT to_tsvector(item) FROM sales
+CREATE MATERIALIZED VIEW words AS SELECT to_tsvector(item), current_setting('app.vat', true) FROM sales
 """
 
 
@@ -259,6 +260,7 @@ def test_computed_values_and_a_read_only_login_follow_the_settings_of_the_source
     restore(restores, server, backup, mode, name)
     assert number(server, name, "SELECT day::text FROM sales") == "2026-01-01"
     assert number(server, name, "SELECT to_tsvector::text FROM words") == "'katz':1"
+    assert format_ == "plain" or number(server, name, "SELECT current_setting FROM words") == "20"
     with psycopg.connect(server.url(name, "web", "web")) as session:
         assert session.execute("SHOW transaction_read_only").fetchone() == ("on",)
 
