@@ -64,14 +64,20 @@ class TextFormats:
 
 
 def computing_settings(
-    session: Session, source: DatabaseSettings, entries: Iterable[Entry]
+    session: Session,
+    source: DatabaseSettings,
+    entries: Iterable[Entry],
+    default_zone: str,
 ) -> dict[str, str]:
     """Return the source database's settings that computed values can depend on, if the server has them."""
     found = {}
     for name, query in COMPUTING_SETTINGS.items():
         setting = source.settings.get(("", name.lower()))
-        if setting and setting.values and session.execute(query, [setting.values[0]]).rowcount:
-            found[name] = setting.values[0]
+        value = default_zone if name == "TimeZone" else ""
+        if setting and setting.values:
+            value = setting.values[0]
+        if value and session.execute(query, [value]).rowcount:
+            found[name] = value
     # An application's own setting may be a secret, so it is passed on only if a view reads it.
     views = " ".join(entry.definition.lower() for entry in entries if entry.kind.endswith("VIEW"))
     for (role, name), setting in source.settings.items():

@@ -113,7 +113,8 @@ def _dump(
         dumper.source = replace(source, weights=weights)
     stored = dumper.add_roles(dumper.run("recovered.dump", dump_flags))
     monetary = monetary or recovered.server.source_settings.get(MONETARY, "")
-    manifest = stored.manifest | {"database": stored.database | {SOURCE_KEY: monetary}}
+    # The recovered server's default time zone is not the source's.
+    manifest = stored.manifest | {"database": stored.database | {SOURCE_KEY: monetary, "timezone": ""}}
     stored = replace(stored, manifest=manifest | MissingRows(unlogged).as_manifest())
     warnings = [*recovered.route.warnings, *dumper.warnings]
     if unlogged:

@@ -47,6 +47,7 @@ CONSTANT = re.compile(r"""'::"?money\b""")
 # Comparing money with a money constant does not depend on lc_monetary. A cast or a function may.
 CONVERTING_CHECK = re.compile(r'\bCHECK \(.{0,2000}?(?:\)::"?(?:numeric|money|text)|[\w"]\.[\w"]{1,70}\()')
 CURRENCY_PATTERN = re.compile(r"to_char\([^\n]{1,200}?'[^'\n]{0,40}L", re.IGNORECASE)
+UTC_NAMES = {"UTC", "Etc/UTC", "GMT", "Etc/GMT"}
 MISREAD = "Under another format, they are rejected or loaded as other amounts."
 
 
@@ -91,7 +92,7 @@ class FormatCheck:
         source = _locale_name(self.database.get(SOURCE_KEY, self._recorded or written))
         loaded = self._loadable(written, source)
         wanted = {"array_nulls": "on"} | ({MONETARY: loaded} if loaded else {})
-        wanted |= computing_settings(self.session, self.settings.source, self._entries)
+        wanted |= computing_settings(self.session, self.settings.source, self._entries, self._other_zone())
         formats = TextFormats(wanted, {name: one for name, one in wanted.items() if not self._has(name, one)})
         found = []
         if loaded and SOURCE_KEY in self.database and not source and self._uses_money:
@@ -110,6 +111,11 @@ class FormatCheck:
             title = f"If the dump has money values, they may be misread. {doubt.title}"
             found.append(Forecast("warn", title, doubt.detail, doubt.remedy))
         return formats, found
+
+    def _other_zone(self) -> str:
+        """Return the source's default time zone if the destination may have another one, and otherwise ""."""
+        zone = str(self.database.get("timezone") or "")
+        return zone if self.settings.known and not self._has("TimeZone", zone) else ""
 
     def _written(self) -> str:
         """Return the lc_monetary of the dump, or "" if it is unknown."""
@@ -143,6 +149,8 @@ class FormatCheck:
         own = self._current.get(name)
         if own is None or (self.via_swap and own.from_database):
             return False
+        if {own.value, value} <= UTC_NAMES:
+            return True
         return own.value == value or bool(DOLLARS.fullmatch(own.value) and DOLLARS.fullmatch(value))
 
     def _same_format(self, one: str, other: str) -> bool:

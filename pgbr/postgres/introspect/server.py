@@ -20,6 +20,8 @@ FACTS_QUERY = """
         pg_catalog.to_jsonb(d) ->> 'datlocprovider' AS provider,
         COALESCE(pg_catalog.to_jsonb(d) ->> 'datlocale', pg_catalog.to_jsonb(d) ->> 'daticulocale') AS locale,
         pg_catalog.current_setting('lc_monetary') AS lc_monetary,
+        COALESCE((SELECT reset_val FROM pg_catalog.pg_settings
+            WHERE name = 'TimeZone' AND source NOT IN ('user', 'database user', 'client')), '') AS timezone,
         pg_catalog.pg_get_userbyid(d.datdba) AS owner,
         (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) AS superuser,
         pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT') AS reads_role_passwords,
@@ -109,6 +111,7 @@ class ServerFacts:
     privileges: list[list[Any]] | None = None
     roles: list[str] | None = None
     lc_monetary: str = ""  # the locale in which pg_dump writes money values
+    timezone: str = ""  # the default for its sessions, unless pgbr's role or connection hides that
 
     @property
     def major(self) -> int:
@@ -129,6 +132,7 @@ class ServerFacts:
             "locale_provider": self.locale_provider,
             "locale": self.locale,
             "lc_monetary": self.lc_monetary,
+            "timezone": self.timezone,
             "owner": self.owner,
             "settings": self.database_settings,
             "role_settings": self.role_settings,

@@ -46,6 +46,7 @@ def test_the_manifest_describes_the_database_and_the_artifact(backups: Backups, 
             session.execute("SELECT extname, extversion FROM pg_extension").fetchall()
         )
         (monetary,) = session.execute("SHOW lc_monetary").fetchone() or ("",)
+        (zone,) = session.execute("SHOW timezone").fetchone() or ("",)
         collate, ctype, size = session.execute(
             """SELECT datcollate, datctype, pg_database_size(oid) FROM pg_database
             WHERE datname = current_database()"""
@@ -53,6 +54,7 @@ def test_the_manifest_describes_the_database_and_the_artifact(backups: Backups, 
     assert abs(database.pop("bytes") - size) < 2**20
     assert database.pop("system_identifier").isdigit()
     assert database.pop("lc_monetary") == monetary
+    assert database.pop("timezone") == zone
     assert len(weights := database.pop("table_bytes")) == 11
     assert (weights["public.empty"], weights["-s.--help"] > 0) == (0, True)
     assert database == {

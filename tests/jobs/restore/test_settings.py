@@ -16,6 +16,7 @@ from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder
 from tests import servers
 from tests.jobs.restore.conftest import Restores, completed, number
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -263,6 +264,23 @@ def test_computed_values_and_a_read_only_login_follow_the_settings_of_the_source
     assert format_ == "plain" or number(server, name, "SELECT current_setting FROM words") == "20"
     with psycopg.connect(server.url(name, "web", "web")) as session:
         assert session.execute("SHOW transaction_read_only").fetchone() == ("on",)
+
+
+def test_view_is_filled_in_the_time_zone_that_the_sources_server_had(
+    restores: Restores, server: servers.TestServer
+) -> None:
+    source = create(restores, server, "CREATE MATERIALIZED VIEW zone AS SELECT current_setting('timezone')")
+    server.execute("ALTER SYSTEM SET timezone = 'Asia/Tokyo'")
+    server.execute("SELECT pg_reload_conf()")
+    until(lambda: number(server, source, "SHOW timezone") == "Asia/Tokyo", "the server has reloaded")
+    backup = back_up(restores, server, source)
+    server.execute("ALTER SYSTEM RESET timezone")
+    server.execute("SELECT pg_reload_conf()")
+    until(lambda: number(server, source, "SHOW timezone") != "Asia/Tokyo", "the server has reloaded")
+
+    name = restores.name()
+    restore(restores, server, backup, "new", name)
+    assert number(server, name, "TABLE zone") == "Asia/Tokyo"
 
 
 def test_a_library_that_the_server_lacks_is_not_preloaded(
