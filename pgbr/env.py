@@ -302,28 +302,26 @@ def _load_files() -> None:
 def _load(path: Path, *, required: bool = False) -> None:
     """Add the variables from one .env file to the environment.
 
-    An unreadable file is skipped, unless that could start the wrong instance. That case and an unknown
-    encoding raise `ImproperlyConfigured`. Lines that cannot be read are added to `env_file.WARNINGS`.
+    An unreadable file is skipped, unless that could start the wrong instance. That case and an invalid line
+    raise `ImproperlyConfigured`. Lines that may be mistakes are added to `env_file.WARNINGS`.
     """
     try:
-        settings, unreadable = env_file.parse(path.read_bytes())
-    except env_file.EncodingError as error:
+        settings = env_file.parse(path.read_bytes())
+    except env_file.InvalidLine as error:
+        raise ImproperlyConfigured(f"Line {error.line} of {path} {error}") from None
+    except ValueError as error:
         raise ImproperlyConfigured(f"The settings file {path} {error}") from None
     except OSError as error:
         # A checkout's .env may be meant for Docker Compose and be readable only by its owner.
         if required or (paths.INSTALLED and os.path.isfile(path)):
             raise ImproperlyConfigured(f"The settings file {path} cannot be read: {error}") from error
         return
-    problems = dict.fromkeys(unreadable, env_file.UNREADABLE)
-    latest = {setting.name: setting for setting in settings}
-    for name, setting in latest.items():
+    for name, setting in settings.items():
         # The values are also equal if a parent process loaded the same file.
-        if os.environ.setdefault(name, setting.value) != setting.value:
-            continue
-        if setting.warning:
-            problems[setting.line] = setting.warning
-    found = (f"Line {line} of {path} {problem}" for line, problem in sorted(problems.items()))
-    env_file.WARNINGS.extend([warning for warning in found if warning not in env_file.WARNINGS])
+        is_used = os.environ.setdefault(name, setting.value) == setting.value
+        warning = f"Line {setting.line} of {path} {setting.warning}"
+        if is_used and setting.warning and warning not in env_file.WARNINGS:
+            env_file.WARNINGS.append(warning)
 
 
 _load_files()

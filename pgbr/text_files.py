@@ -6,17 +6,18 @@ import io
 import re
 import sys
 from contextlib import suppress
+from json import detect_encoding
 from pathlib import Path
 from typing import TextIO
-
-from pgbr.env_file import detect_encoding
 
 
 def read_text(path: Path | None, limit: int) -> str:
     """Return the normalized text of a file or of stdin. Raise `ValueError`, which completes "The file …"."""
     try:
         if path is None:
-            content = sys.stdin.buffer.read(limit + 1)
+            # A caller of `call_command` may have replaced stdin with a stream that has only text.
+            read: bytes | str = getattr(sys.stdin, "buffer", sys.stdin).read(limit + 1)
+            content = read.encode() if isinstance(read, str) else read
         else:
             with path.open("rb") as file:
                 content = file.read(limit + 1)
@@ -26,9 +27,14 @@ def read_text(path: Path | None, limit: int) -> str:
         raise ValueError(
             f"is larger than the limit of {limit // 1024:,} KiB. Check that it is the right one."
         )
-    encoding = detect_encoding(content)
+    return decode_text(content)
+
+
+def decode_text(content: bytes, errors: str = "strict") -> str:
+    """Return the normalized text of UTF-8, UTF-16 or UTF-32. Raise `ValueError`, as `read_text` does."""
+    encoding = detect_encoding(content).removesuffix("-sig")
     try:
-        text = content.decode(encoding)
+        text = content.decode(encoding, errors)
     except UnicodeDecodeError as error:
         line = content[: error.start].decode(encoding, "replace").count("\n") + 1
         raise ValueError(f"is not valid {encoding.upper()} in line {line}. Save it as UTF-8.") from None
@@ -47,7 +53,7 @@ def decoded_stdin() -> TextIO:
             # This raises after the first read, when the encoding is settled and peeking could block.
             stream.reconfigure(encoding=stream.encoding, errors=stream.errors)
             encoding = detect_encoding(stream.buffer.peek(4)[:4])
-            if encoding != "utf-8":
+            if not encoding.startswith("utf-8"):
                 stream.reconfigure(encoding=encoding)
     return stream
 

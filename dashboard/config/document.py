@@ -12,12 +12,15 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from dashboard.config.lines import KeyPath, find_overlong_key, locate_keys
 from jobs.errors import ServiceError
 from pgbr.logs import escape_controls
 from pgbr.text_files import read_text
 
+KeyPath = tuple[str | int, ...]  # Keys and array indexes, from the top of the document.
+
 STDIN = "stdin"
+# `tomllib` needs time and memory that grow with the square of the number of parts in a key.
+OVERLONG_KEY = re.compile(r"""(?:\.[ \t]*+(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+){100}""")
 MAX_FILE_BYTES, MAX_SECRET_BYTES = 2 * 2**20, 2**16
 MAX_SHOWN_CHARS, MAX_SHOWN_PROBLEMS = 100, 20
 REFERENCE = '{ env = "NAME" } or { file = "path" }'
@@ -30,7 +33,7 @@ LOOKALIKES = {
 
 @dataclass(frozen=True)
 class Problem:
-    """An error in a configuration file. `line` is None and `key` is "" if it concerns the whole file."""
+    """An error in a configuration file. Only a syntax error has a `line`. `key` may be ""."""
 
     file: str
     line: int | None
@@ -46,7 +49,7 @@ class InvalidConfig(ServiceError):
     """A configuration file cannot be applied, and nothing was changed."""
 
     def __init__(self, problems: Iterable[Problem]) -> None:
-        self.problems = sorted(problems, key=lambda problem: problem.line or 0)
+        self.problems = list(problems)
         super().__init__(" ".join(self.lines()))
 
     def lines(self) -> list[str]:
@@ -63,13 +66,9 @@ class Document:
     label: str
     directory: Path
     tables: dict[str, Any] = field(repr=False)
-    lines: dict[KeyPath, int]
 
     def problem(self, path: KeyPath, message: str) -> Problem:
-        """Return an error about a key. A key that the file omits gets the line of its table."""
-        enclosing = (path[:length] for length in range(len(path), 0, -1))
-        line = next((self.lines[each] for each in enclosing if each in self.lines), None)
-        return Problem(self.label, line, format_key(path), message)
+        return Problem(self.label, None, format_key(path), message)
 
     def read_secret(self, reference: object) -> str:
         """Return the secret that a value refers to. Raise `ValueError`, whose message never contains one."""
@@ -90,10 +89,10 @@ def read_document(path: str) -> Document:
         text = read_text(None if path == "-" else Path(path), MAX_FILE_BYTES)
     except ValueError as error:
         raise InvalidConfig([Problem(label, None, "", f"The file {error}")]) from None
-    if line := find_overlong_key(text):
-        raise InvalidConfig([Problem(label, line, "", "This is not valid TOML. Put text in quotes.")])
+    if OVERLONG_KEY.search(text):
+        raise InvalidConfig([Problem(label, None, "", "A key has more than 100 parts.")])
     try:
-        return Document(label, Path(path).parent, tomllib.loads(text), locate_keys(text))
+        return Document(label, Path(path).parent, tomllib.loads(text))
     except tomllib.TOMLDecodeError as error:
         problem = _syntax_problem(label, text, str(error))
     except RecursionError:

@@ -8,8 +8,7 @@ from typing import Any, get_args
 
 from pydantic import BaseModel
 
-from dashboard.config.document import REFERENCE, Document, Problem, unknown_key_message
-from dashboard.config.lines import KeyPath
+from dashboard.config.document import REFERENCE, Document, KeyPath, Problem, unknown_key_message
 from dashboard.config.references import ORDER, Key
 from dashboard.resources.base import Resource, parse_settings
 from dashboard.resources.field_names import as_fields

@@ -10,11 +10,10 @@ from getpass import getpass
 from pathlib import Path
 
 from dashboard.management.base import Refused
-from pgbr.env_file import detect_encoding
-from pgbr.text_files import normalize_text
+from pgbr import text_files
 
 STDIN = "-"
-MAX_BYTES = 1_000_000  # Several times the size of a system's CA bundle.
+MAX_BYTES = 2**20  # Several times the size of a system's CA bundle.
 
 
 def read_text(path: str, flag: str) -> str:
@@ -24,16 +23,9 @@ def read_text(path: str, flag: str) -> str:
     """
     source = "stdin" if path == STDIN else "the file"
     try:
-        content = _read_bytes(path)
-        if len(content) > MAX_BYTES:
-            raise Refused(f"{flag}: {source} is larger than {MAX_BYTES:,} bytes.")
-        text = content.decode(detect_encoding(content))
-    except UnicodeError:
-        raise Refused(f"{flag}: {source} is not valid UTF-8. Save it as UTF-8.") from None
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or "Invalid path"
-        raise Refused(f"{flag}: {source} cannot be read ({reason}). Give a path, or - for stdin.") from None
-    text = normalize_text(text).strip()
+        text = text_files.read_text(None if path == STDIN else Path(path), MAX_BYTES).strip()
+    except ValueError as error:
+        raise Refused(f"{flag}: {source} {error}") from None
     if not text:
         raise Refused(f"{flag}: {source} is empty.")
     return text
@@ -58,12 +50,3 @@ def read_secret(path: str | None, flag: str, label: str) -> str:
     if "\n" in secret:
         raise Refused(f"{flag}: the input has several lines. It must contain only the {label}.")
     return secret
-
-
-def _read_bytes(path: str) -> bytes:
-    if path != STDIN:
-        with Path(path).open("rb") as file:
-            return file.read(MAX_BYTES + 1)
-    # A caller of `call_command` may have replaced stdin with a stream that has only text.
-    content: bytes | str = getattr(sys.stdin, "buffer", sys.stdin).read(MAX_BYTES + 1)
-    return content.encode() if isinstance(content, str) else content

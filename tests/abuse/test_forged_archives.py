@@ -50,9 +50,10 @@ def stopping_after(count: int) -> Callable[[], bool]:
 def test_decompressing_a_zstd_bomb_stops_on_cancellation() -> None:
     with cancellation.cancel_when(stopping_after(5)):
         pieces = decompress_chunks([BOMB], "zstd")
-        assert sum(len(next(pieces)) for _ in range(5)) <= 5 << 20
+        sizes: list[int] = []
         with pytest.raises(ArchiveReadCancelled):
-            next(pieces)
+            sizes.extend(map(len, pieces))
+    assert 0 < sum(sizes) <= 5 << 20
 
 
 def test_inspecting_a_compressed_tar_bomb_stops_on_cancellation() -> None:

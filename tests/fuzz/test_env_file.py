@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+from contextlib import suppress
 
 import environ
 from hypothesis import given
@@ -21,20 +22,20 @@ files = st.builds(str.encode, texts, st.sampled_from(["utf-8", "utf-16", "utf-16
 @given(files)
 def test_any_env_file_is_rejected_or_parsed_into_values_without_nul_bytes(content: bytes) -> None:
     try:
-        settings, unreadable = env_file.parse(content)
-    except env_file.EncodingError:
+        settings = env_file.parse(content)
+    except ValueError:
         return
-    assert {setting.line for setting in settings}.isdisjoint(unreadable)
-    for setting in settings:
-        assert b"\0" not in os.fsencode(setting.name) + setting.value.encode()
+    for name, setting in settings.items():
+        assert b"\0" not in os.fsencode(name) + setting.value.encode()
 
 
 @examples(150)
 @given(st.text("ab #$\\=\"'n", max_size=12).map(str.strip))
-def test_a_secret_is_read_as_django_environ_reads_it(value: str) -> None:
+def test_a_secret_is_refused_or_read_as_django_environ_reads_it(value: str) -> None:
     class Isolated(environ.Env):  # type: ignore[misc]
         ENVIRON: dict[str, str] = {}
 
     Isolated.read_env(io.StringIO(f"SECRET_KEY={value}"))
-    (setting,), _ = env_file.parse(f"SECRET_KEY={value}".encode())
-    assert setting.value == Isolated.ENVIRON["SECRET_KEY"]
+    with suppress(env_file.InvalidLine):
+        setting = env_file.parse(f"SECRET_KEY={value}".encode())["SECRET_KEY"]
+        assert setting.value == Isolated.ENVIRON["SECRET_KEY"]

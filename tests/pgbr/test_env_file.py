@@ -41,7 +41,7 @@ def load(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Load:
         'STORAGE_BUCKET= "b"',
         "STORAGE_BUCKET='b' # it's here",
         "STORAGE_BUCKET = b",
-        "  # indented\r\n \r\n\texport  STORAGE_BUCKET\u00a0=\u201cb\u201d \r\n",
+        "  # indented\r\n \r\n\texport  STORAGE_BUCKET\u00a0='b' \r\n",
         "\ufeffSTORAGE_BUCKET=b",
         "# gr\u00f6\u00dfe\nSTORAGE_BUCKET=b".encode("cp1252"),
         *("STORAGE_BUCKET=b\r\n".encode(name) for name in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
@@ -57,21 +57,16 @@ def test_env_file_accepts_varied_quoting_spacing_comments_and_encodings(
 @pytest.mark.parametrize(
     ("line", "value", "says"),
     [
-        ("METRICS_TOKEN=s3cret # x", "s3cret # x", "part of the secret"),
-        ('METRICS_TOKEN="s3cret" # x', '"s3cret" # x', "part of the secret"),
         ('METRICS_TOKEN="s3cret # x"', "s3cret # x", ""),
         ("METRICS_TOKEN=s3cret#$x", "s3cret#$x", ""),
         ("STORAGE_PREFIX=${s3cret}/y", "${s3cret}/y", "not expanded"),
         ("STORAGE_PREFIX='${P}/y'", "${P}/y", ""),
-        ('STORAGE_PREFIX="s3cret', '"s3cret', "quote"),
         ("trash_days=14", "14", "upper-case"),
         ("no_proxy=a", "a", ""),
-        ("METRICS_TOKEN: s3cret", None, "cannot be read"),
-        ("METRICS_TOKEN=s3cret\0", None, "cannot be read"),
     ],
 )
 def test_ambiguous_env_file_line_gets_a_warning_with_its_number_but_not_its_value(
-    load: Load, line: str, value: str | None, says: str
+    load: Load, line: str, value: str, says: str
 ) -> None:
     load(f"# settings\n{line}\n")
     assert os.environ.get(line.partition("=")[0]) == value
@@ -88,14 +83,32 @@ def test_an_invalid_value_is_an_error_however_its_line_is_written(load: Load, li
         load(line)
 
 
-def test_env_file_value_that_is_not_utf8_is_refused_with_its_line_number(load: Load) -> None:
-    with pytest.raises(ImproperlyConfigured, match=r"\.env is not valid UTF-8 in line 2"):
-        load(b"\nSTORAGE_PREFIX=gr\xf6\xdfe")
+@pytest.mark.parametrize(
+    ("line", "says"),
+    [
+        (b"METRICS_TOKEN=s3cret # x", "Move a comment"),
+        (b'METRICS_TOKEN="s3cret" # x', "Move a comment"),
+        (b'METRICS_TOKEN="s3cret\\$"', "_FILE"),
+        (b"METRICS_TOKEN='\"s3cret\"'", "_FILE"),
+        (b'STORAGE_PREFIX="s3cret', "cannot be read"),
+        (b"METRICS_TOKEN: s3cret", "cannot be read"),
+        (b"$env:METRICS_TOKEN=s3cret", "cannot be read"),
+        (b"METRICS_TOKEN=s3cret\0", "invisible character"),
+        ("METRICS_TOKEN=\u201cs3cret\u201d".encode(), "typographic quotes"),
+        (b"STORAGE_PREFIX=s3cret\xf6\xdfe", "not valid UTF-8"),
+    ],
+)
+def test_line_without_a_certain_meaning_stops_the_start_and_is_not_shown(
+    load: Load, line: bytes, says: str
+) -> None:
+    with pytest.raises(ImproperlyConfigured, match=f"Line 3 of .*{says}") as raised:
+        load(b"# settings\n\n" + line + b"\nTRASH_DAYS=1\n")
+    assert "s3cret" not in str(raised.value).partition("/.env ")[2]
 
 
 @pytest.mark.parametrize("command", ["check", "doctor"])
 def test_env_file_warnings_appear_at_startup_and_in_doctor(tmp_path: Path, command: str) -> None:
-    (tmp_path / ".env").write_text("STORAGE_BUCKET = b\nMETRICS_TOKEN s3cret\n", encoding="utf-16")
+    (tmp_path / ".env").write_text("TRASH_DAYS = 3\nmetrics_token=s3cret\n", encoding="utf-16")
     variables = {
         "PGBR_ENV_FILE": str(tmp_path / ".env"),
         "PGBR_HOME": str(tmp_path),
@@ -108,6 +121,6 @@ def test_env_file_warnings_appear_at_startup_and_in_doctor(tmp_path: Path, comma
         argv, cwd=CHECKOUT, env=os.environ | variables, capture_output=True, text=True, check=False
     )
     shown = " ".join((done.stdout + done.stderr).split())
-    assert f"Line 2 of {tmp_path}/.env cannot be read" in shown
+    assert f"Line 2 of {tmp_path}/.env has no effect" in shown
     assert "s3cret" not in shown
     assert done.returncode == 0 or command == "doctor"  # Doctor also finds that the database is missing.

@@ -1,4 +1,4 @@
-"""Reading a file: encodings, line numbers and error messages."""
+"""Reading a file: encodings and error messages."""
 
 from __future__ import annotations
 
@@ -7,36 +7,11 @@ from pathlib import Path
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.config.lines import locate_keys
 from dashboard.resources.channels import CHANNELS
 from jobs.access.roles import Role, set_role
 from jobs.models import ActivityEvent, Database, NotificationTarget
 from tests.dashboard.config.conftest import NIGHTLY, PASSWORD, SHOP, Apply
 from tests.dashboard.management.conftest import Call
-
-
-def test_line_numbers_of_toml_keys_are_found_in_every_key_syntax() -> None:
-    text = '''# [a]
-[a."b.c"]  # x = 1
-text = """
-[fake]
-x = "1" \\""" """
-'quoted key'.d = 1.5
-list = [
-  "]", # ]
-  { e = 1979-05-27 07:32:00, "\\u0066" = [] },
-]
-[[t]]
-[[t]]
-[t.u]
-v = true'''
-
-    lines = locate_keys(text)
-
-    table = ("a", "b.c")
-    assert ("fake",) not in lines
-    assert [lines[table], lines[*table, "quoted key", "d"], lines[*table, "list", 0]] == [2, 6, 8]
-    assert [lines[*table, "list", 1, "f"], lines["t", 1], lines["t", 1, "u", "v"]] == [9, 12, 14]
 
 
 def test_config_file_gives_the_same_result_in_any_encoding_and_line_ending(
@@ -54,36 +29,36 @@ def test_config_file_gives_the_same_result_in_any_encoding_and_line_ending(
     [
         (
             f'[databases.shop]\nurl = "postgresql://a:{PASSWORD}@h/d"',
-            "line 2: databases.shop.url: This is a sec",
+            "databases.shop.url: This is a sec",
         ),
         (f"[databases.shop]\nurl = postgresql://a:{PASSWORD}@h/d", "line 2: url: This is not valid TOML"),
         (f'[databases.shop]\nurl.env = "postgresql://a:{PASSWORD}@h/d"', "name of an environment variable"),
         (f'[databases.shop]\nurl.file = "postgresql://a:{PASSWORD}@h/d"', "cannot be read"),
         ('[databases.shop]\nurl = { env = "UNSET_URL" }', "UNSET_URL is not set"),
         ('[databases.shop]\nurl = { file = "\\u0000" }', "cannot be read"),
-        ("\n[databases.shop]", "line 2: databases.shop.url: This setting is required"),
-        ("[database.shop]", "line 1: database: Unknown key. Did you mean databases?"),
+        ("\n[databases.shop]", "databases.shop.url: This setting is required"),
+        ("[database.shop]", "database: Unknown key. Did you mean databases?"),
         ('[[databases]]\nname = "shop"', "such as [databases.NAME]"),
-        (SHOP + 'name = "x"', "line 3: databases.shop.name: Remove this key"),
+        (SHOP + 'name = "x"', "databases.shop.name: Remove this key"),
         (SHOP + 'storage = { env = "X" }', "Only secrets are references"),
-        (SHOP + 'storage = "\\u0000"', "line 3: databases.shop.storage: The text contains a NUL"),
+        (SHOP + 'storage = "\\u0000"', "databases.shop.storage: The text contains a NUL"),
         (SHOP + "storage = \u201cdisk\u201d", "typographic quotes"),
-        (SHOP + "concurrency_limit = " + "9" * 30, "line 3: databases.shop.concurrency_limit"),
+        (SHOP + "concurrency_limit = " + "9" * 30, "databases.shop.concurrency_limit"),
         (SHOP + 'concurrency_limit = "7"', "must be a whole number. Write it without quotes."),
         ('[storages.disk]\ndirectory = "/mnt"', "type is local or sftp, and `type` is s3"),
         (SHOP + "concurrency_limit = " + "9" * 5000, "too many digits"),
-        (SHOP + 'discovery.schedule = "none"', "line 3: databases.shop.discovery.schedule: There is no"),
+        (SHOP + 'discovery.schedule = "none"', "databases.shop.discovery.schedule: There is no"),
         (SHOP.replace("shop", '" shop"'), "Remove the spaces"),
         (
             SHOP + NIGHTLY + "keep.dayly = 1",
-            "line 6: schedules.nightly.keep.dayly: Unknown key. Did you mean daily",
+            "schedules.nightly.keep.dayly: Unknown key. Did you mean daily",
         ),
         (SHOP + NIGHTLY + "options.exclude_table = []", "Did you mean exclude_tables?"),
         (SHOP + NIGHTLY.replace('"shop"', '"shpo"'), "Did you mean 'shop'?"),
-        (SHOP + NIGHTLY.replace("30 2", "61 2"), "line 5: schedules.nightly.cron"),
+        (SHOP + NIGHTLY.replace("30 2", "61 2"), "schedules.nightly.cron"),
         (f"```toml\n{SHOP}```", "Markdown code fence"),
         ("a = " + "[" * 5000, "nested too deeply"),
-        ("a." * 100_000 + "a = 1", "line 1: This is not valid TOML"),
+        ("a." * 100_000 + "a = 1", "more than 100 parts"),
         ("#" * 3_000_000, "larger than the limit"),
         (b"\n# caf\xe9", "not valid UTF-8 in line 2"),
     ],
@@ -105,8 +80,8 @@ def test_all_config_errors_are_reported_together_without_follow_on_errors(apply:
 
     (printed,) = apply(text, "--json").objects
 
-    assert [(error["line"], error["key"]) for error in printed["errors"]] == [
-        (3, "databases.shop.protectd"), (4, "databases.shop.sslmode"), (13, "schedules.other.timezone"),
+    assert [error["key"] for error in printed["errors"]] == [
+        "databases.shop.protectd", "databases.shop.sslmode", "schedules.other.timezone",
     ]  # fmt: skip
 
 

@@ -59,7 +59,7 @@ def test_invalid_config_file_makes_migrate_fail_on_a_new_instance(
     said = call("migrate")
 
     assert said.code == 2
-    assert "line 3: databases.shop.protectd" in said.err
+    assert "databases.shop.protectd" in said.err
 
 
 def test_invalid_config_lets_an_existing_instance_start_and_shows_on_the_overview(
@@ -74,7 +74,7 @@ def test_invalid_config_lets_an_existing_instance_start_and_shows_on_the_overvie
     assert said.code == 0
     assert "PGBR_CONFIG was not applied" in said.err
     assert ActivityEvent.objects.filter(action="fail to apply").count() == 1
-    assert "line 3: databases.shop.protectd" in client.get("/admin/").text
+    assert "databases.shop.protectd" in client.get("/admin/").text
     file.write_text(SHOP)
     call("migrate")
     assert "The configuration file was not applied" not in client.get("/admin/").text

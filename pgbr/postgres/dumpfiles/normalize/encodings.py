@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,15 +14,6 @@ from pgbr.postgres.dumpfiles.archive.toc import MAGIC
 from pgbr.postgres.dumpfiles.normalize.blocks import line_blocks
 from pgbr.postgres.dumpfiles.normalize.layer import Layer
 
-# Each pattern matches a byte order mark or two ASCII characters. UTF-32 is first because its little-endian
-# mark starts with that of UTF-16.
-_STARTS = {
-    "UTF-32-LE": re.compile(rb"\xff\xfe\0\0|(?:[\t-~]\0\0\0){2}"),
-    "UTF-32-BE": re.compile(rb"\0\0\xfe\xff|(?:\0\0\0[\t-~]){2}"),
-    "UTF-16-LE": re.compile(rb"\xff\xfe|(?:[\t-~]\0){2}"),
-    "UTF-16-BE": re.compile(rb"\xfe\xff|(?:\0[\t-~]){2}"),
-    "UTF-8": re.compile(codecs.BOM_UTF8),
-}
 DECLARATION = re.compile(
     rb"(?:^|(?<=\r))(?:SET (?:client_encoding ?(?:=|TO)|NAMES)|\\encoding) *'?([\w-]{1,20})", re.I | re.M
 )
@@ -99,10 +91,12 @@ class SavedAsUnicode(Layer):
 
 def detect_unicode(head: bytes) -> Layer | None:
     """Return the layer for UTF-16, UTF-32 or UTF-8 with a byte order mark."""
-    codec = next((codec for codec, start in _STARTS.items() if start.match(head)), None)
-    if codec is None:
+    detected = json.detect_encoding(head)
+    codec = detected.upper().removesuffix("-SIG")
+    text = head.decode(detected, "replace").encode()
+    # Without a byte order mark, the zero bytes may be those of a binary file.
+    if detected == "utf-8" or (detected.endswith(("-le", "-be")) and not re.match(rb"[	-~]{2}", text)):
         return None
-    text = head.decode(codec, "replace").removeprefix("\ufeff").encode()
     # A zero byte further down is reported with its line, like that of any other script.
     if text.startswith(MAGIC) or b"\0" in text[:16] or b"\n" + MAGIC + b"\x01" in text:
         raise UnknownContent(BINARY_AS_TEXT)
