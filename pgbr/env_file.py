@@ -27,6 +27,10 @@ AMBIGUOUS_SECRET = (
     "its own line, and put the secret in single quotes. If it has a quote or a backslash, put it in a file "
     "and add _FILE to its name."
 )
+ESCAPED = (
+    "has a backslash inside quotes, which programs read in different ways. Remove the quotes, or put a "
+    "secret in a file and add _FILE to its name."
+)
 LOWER_CASE = "has no effect, because the names of settings are upper-case. Write the name in upper case."
 NOT_EXPANDED = (
     "refers to a variable, but variables are not expanded. Write the value itself, or put it in single "
@@ -58,11 +62,13 @@ def parse(content: bytes) -> dict[str, Setting]:
     settings = {}
     for name, value, (text, start), is_error in parse_stream(stream):
         line = start + text.removesuffix(text.lstrip()).count("\n")  # The text starts with any empty lines.
-        if is_error or not re.fullmatch(r"\w*", name or "", re.ASCII):
-            raise InvalidLine(line, UNREADABLE)
-        if name is None or value is None:
+        if name is None and not is_error:
             continue
+        if name is None or value is None or not re.fullmatch(r"\w+", name, re.ASCII):
+            raise InvalidLine(line, UNREADABLE)
         typed = text.partition("=")[2].strip()
+        if "\\" in typed and value not in typed:
+            raise InvalidLine(line, ESCAPED)
         if not value.isprintable() or typed.startswith(("\u201c", "\u2018")):
             raise InvalidLine(line, UNPRINTABLE)
         if SECRET_NAME.match(name) and not _is_literal(typed, value):

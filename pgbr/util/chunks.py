@@ -2,6 +2,7 @@
 
 import io
 from collections.abc import Iterable, Iterator
+from typing import Any
 
 
 def split_chunks(chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
@@ -11,8 +12,8 @@ def split_chunks(chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
             yield chunk[start : start + size]
 
 
-class ChunkReader:
-    """A file-like view of an iterable of chunks, for zstandard and for pyrage, which reads 8 KiB at a time.
+class ChunkReader(io.RawIOBase):
+    """A file-like view of an iterable of chunks, for gzip and for pyrage, which reads 8 KiB at a time.
 
     `error` saves any exception that the iterable raised, because pyrage keeps only its message.
     """
@@ -23,7 +24,15 @@ class ChunkReader:
         self.count = 0
         self.error: BaseException | None = None
 
-    def read(self, size: int) -> bytes:
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        piece = self.read(len(buffer))
+        buffer[: len(piece)] = piece
+        return len(piece)
+
+    def read(self, size: int = -1) -> bytes:
         if piece := self._chunk.read(size):
             return piece
         try:

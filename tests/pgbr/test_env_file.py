@@ -91,6 +91,8 @@ def test_an_invalid_value_is_an_error_however_its_line_is_written(load: Load, li
         (b'METRICS_TOKEN="s3cret\\$"', "_FILE"),
         (b"METRICS_TOKEN='\"s3cret\"'", "_FILE"),
         (b'STORAGE_PREFIX="s3cret', "cannot be read"),
+        (b"s3cret", "cannot be read"),
+        (b'STORAGE_PREFIX="s3cret\\backups"', "Remove the quotes"),
         (b"METRICS_TOKEN: s3cret", "cannot be read"),
         (b"$env:METRICS_TOKEN=s3cret", "cannot be read"),
         (b"METRICS_TOKEN=s3cret\0", "invisible character"),

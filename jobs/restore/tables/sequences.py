@@ -16,7 +16,7 @@ from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 SETVAL = re.compile(r"', (-?[0-9]{1,19}), (true|false)\);\s*\Z")
 INCREMENT = """
-SELECT s.seqincrement, abs(s.seqincrement::numeric) * (32 + s.seqcache) FROM pg_sequence s
+SELECT s.seqincrement FROM pg_sequence s
 JOIN pg_class c ON c.oid = s.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE n.nspname = %s AND c.relname = %s AND has_sequence_privilege(s.seqrelid, 'SELECT')
 """
@@ -28,14 +28,10 @@ WHERE (last_value::numeric * {direction}, is_called) < (({value})::numeric * {di
 
 
 class _State(NamedTuple):
-    """A sequence's current position. `direction` is 1 if it ascends, and otherwise -1.
-
-    The WAL has the sequence up to `logged_ahead` further.
-    """
+    """A sequence's current position. `direction` is 1 if it ascends, and otherwise -1."""
 
     position: SequencePosition
     direction: int
-    logged_ahead: int
 
     def has_reached(self, other: SequencePosition) -> bool:
         own = self.position
@@ -101,32 +97,17 @@ def behind(session: Session, positions: Collection[SequencePosition]) -> list[Se
     return [one for one in positions if one.key in states and not states[one.key].has_reached(one)]
 
 
-def set_back(session: Session, positions: Collection[SequencePosition]) -> list[SequencePosition]:
-    """Return the positions whose sequences were restarted, or are further behind than a recovery explains."""
-    found = []
-    states = _read_states(session, positions)
-    for position in positions:
-        state = states.get(position.key)
-        if state and not state.has_reached(position):
-            if (
-                not state.position.is_called
-                or abs(position.value - state.position.value) > state.logged_ahead
-            ):
-                found.append(position)
-    return found
-
-
 def _read_states(session: Session, positions: Collection[SequencePosition]) -> dict[RelationKey, _State]:
     """Read those of the sequences that exist and are readable."""
     keys = [position.key for position in positions]
-    steps = {}
+    directions = {}
     for key, rows in zip(keys, fetch_each(session, INCREMENT, keys), strict=True):
-        for increment, logged_ahead in rows:
-            steps[key] = (1 if increment > 0 else -1, int(logged_ahead))
+        for (increment,) in rows:
+            directions[key] = 1 if increment > 0 else -1
     query = sql.SQL("SELECT last_value, is_called FROM {}")
-    results = run_together(session, [query.format(sql.Identifier(*key)) for key in steps])
+    results = run_together(session, [query.format(sql.Identifier(*key)) for key in directions])
     states = {}
-    for key, result in zip(steps, results, strict=True):
+    for key, result in zip(directions, results, strict=True):
         ((value, is_called),) = result.rows
-        states[key] = _State(SequencePosition(key, value, is_called), *steps[key])
+        states[key] = _State(SequencePosition(key, value, is_called), directions[key])
     return states

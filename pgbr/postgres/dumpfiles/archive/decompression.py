@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import bz2
 import gzip
+import io
 import lzma
 import re
 import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import IO, Protocol, cast
+from typing import Protocol
 
 import lz4.frame
 
@@ -71,7 +72,8 @@ def decompress_chunks(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
 
 def _decompress_gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
     try:
-        with gzip.open(cast(IO[bytes], ChunkReader(chunks))) as file:
+        # The buffer keeps a member's header whole where it spans two chunks.
+        with gzip.open(io.BufferedReader(ChunkReader(chunks), INPUT_BYTES)) as file:
             yield from iter(partial(file.read, PIECE_BYTES), b"")
     except EOFError as error:
         raise CorruptArchive(TRUNCATED.format("gzip")) from error

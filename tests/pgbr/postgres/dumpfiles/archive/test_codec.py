@@ -100,3 +100,9 @@ def test_zstd_frame_with_a_2_gib_window_is_refused() -> None:
 @pytest.mark.parametrize("head", [b"", b"\x1f", b"PGDMP", b"BZh9 is text", b"LZIP"])
 def test_unknown_magic_bytes_are_detected_as_uncompressed(head: bytes) -> None:
     assert detect_codec(head) == "none"
+
+
+def test_gzip_members_are_read_wherever_the_chunks_end() -> None:
+    packed = gzip.compress(b"one") + gzip.compress(b"two")
+    for at in range(1, len(packed)):
+        assert b"".join(decompress_chunks([packed[:at], packed[at:]], "gzip")) == b"onetwo"
