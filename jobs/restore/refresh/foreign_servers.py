@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from psycopg import sql
 
+from jobs.restore.refresh.trigger_code import normalize
 from jobs.restore.steps_left import StepLeft
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
@@ -14,14 +16,19 @@ OPTIONS = """
 SELECT srvname::text, (SELECT json_object_agg(option_name, option_value) FROM pg_options_to_table(srvoptions))
 FROM pg_foreign_server
 """
+ALTERED = re.compile(r"\balter\s+server\s+(\S+)\s+options\b")
 USER_MAPPINGS = "SELECT usename::text, srvname::text FROM pg_user_mappings"
 
 
-def keep_options(old: Session, new: Session) -> None:
-    """Give each server of the loaded database the options that its namesake has in the target."""
+def keep_options(old: Session, new: Session, script: str) -> None:
+    """Give each server of the loaded database the options that its namesake has in the target.
+
+    Those that the refresh's `script` alters are left to it.
+    """
     own = dict(old.execute(OPTIONS).fetchall())
+    altered = ALTERED.findall(normalize(script))
     for name, loaded in new.execute(OPTIONS).fetchall():
-        if own.get(name, loaded) == loaded:
+        if own.get(name, loaded) == loaded or name.lower() in altered:
             continue
         kept, actions = own[name] or {}, []
         for option in {*kept, *(loaded or ())}:

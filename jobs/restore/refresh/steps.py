@@ -111,7 +111,7 @@ class _Steps:
             set_for_session(session, loader.plan.formats.settings)
             own_policies.create(session)
             with self._session(target) as old:
-                foreign_servers.keep_options(old, session)
+                foreign_servers.keep_options(old, session, self.sql)
         with self._session(name) as session:
             access.copy_defaults(session)
             access.apply(session)  # This comes first, so that the SQL's GRANT and REVOKE have the last word.

@@ -5,10 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from psycopg import sql
-
 from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
-from jobs.restore.tables.journal import Journal, SequencePosition
+from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import CREATED_IF_NEEDED, VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import AffectedTables
@@ -133,20 +131,6 @@ def renamed_partitions(keys: Collection[RelationKey]) -> Iterator[Finding]:
         message = f"The restore would empty {_format_keys(keys)}, which may be an excluded partition."
         remedy = "If it was renamed, give it its old name again."
         yield Finding.of_risk(FoundRisk("rows-missing", message, [*map(qualified_name, keys)], remedy=remedy))
-
-
-def sequences_behind(positions: Collection[SequencePosition]) -> Iterator[Finding]:
-    """pgbr does not advance these, because it cannot tell which tables get their numbers."""
-    statements = []
-    for position in positions:
-        name = sql.quote(".".join(map(quote_identifier, position.key)))
-        statements.append(f"SELECT setval({name}, {position.value});")
-    if statements:
-        yield Shortfall(
-            "warn",
-            f"Sequences without a table were set back: {_format_keys([one.key for one in positions])}",
-            remedy=f"If restored rows have their numbers, run: {' '.join(statements)}",
-        )
 
 
 def created_empty(keys: Collection[RelationKey]) -> Iterator[Finding]:

@@ -26,6 +26,7 @@ from jobs.restore.preflight.losses import Losses, loss_warnings
 from jobs.restore.tables import journal, later_rows
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
+from jobs.restore.tables.free_sequences import sequences_left_behind
 from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.large_objects import missing_large_objects
 from jobs.restore.tables.plan import TablePlan
@@ -239,6 +240,7 @@ def _prepare_commit(
             switched = switch(transaction, journal, control.risks, plan.unlinked)
             loader.warnings[:0] = later_rows.warnings_after(session, switched.journal)
             loader.warnings += missing_large_objects(session, switched.journal, loader.contents.toc)
+            loader.warnings += sequences_left_behind(session, switched.journal, loader.contents.toc)
         control.check()
         lock.confirm()
     except (JobFailed, Interrupted) as failure:

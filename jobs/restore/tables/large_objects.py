@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from psycopg import sql
@@ -24,6 +25,8 @@ SELECT FROM {table} AS t WHERE t.{column} >= 16384
 AND NOT EXISTS (SELECT FROM pg_largeobject_metadata m WHERE m.oid = t.{column})
 AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.{column}) LIMIT 1
 """)
+# An audit table records the OIDs of tables, which may have been dropped since.
+NAMES_A_TABLE = re.compile(r"rel(?:id|oid|ation)|table|class|objid", re.IGNORECASE)
 LACKING_MESSAGE = "{} refers to large objects that the database lacks."
 REMEDY = "To get them, restore the source as a new database, and copy them from there."
 
@@ -37,6 +40,8 @@ def missing_large_objects(session: Session, journal: Journal, source: Toc) -> It
         if live is None:
             continue
         for (column,) in session.execute(OID_COLUMNS, [live.table.oid]).fetchall():
+            if NAMES_A_TABLE.search(column):
+                continue
             with suspended(session, [live.table], FORCED_ROW_SECURITY):
                 lacking = session.execute(LACKING.format(table=live.source, column=sql.Identifier(column)))
             if lacking.rowcount:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
@@ -10,7 +11,7 @@ from psycopg import sql
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import as_table, findings, queries, sequences
 from jobs.restore.tables.exclusions import Exclusion, plan_exclusions
-from jobs.restore.tables.journal import Journal, RestoredTable, SequencePosition, Step
+from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
@@ -148,11 +149,10 @@ class _Planner:
             *findings.ownership(not_owned, self._role()),
             *findings.missing_rows(self.without_rows, undefined, stop=not tables),
             *findings.renamed_partitions(self._unmatched_partitions(tables, live)),
-            *findings.sequences_behind(self._other_sequences_behind(journal)),
             *findings.created_empty(self.without_rows - self.live.keys()),
             *findings.unknown_children(unknown_children),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
-            *findings.rest_of_schemas(self.toc.entries, recreation, self.relations),
+            *findings.rest_of_schemas(self._own_entries(), recreation, self.relations),
             *check_repack(self.session, [table.oid for table in anchors]),
             *check_triggers(self.session, _tables_of(live)),
             *map(Finding.of_risk, trigger_risks(self.session, _tables_of(live), affected.family)),
@@ -308,6 +308,10 @@ class _Planner:
                 found += [one.key for one in live[table.key].leaves if one.key not in self.definitions]
         return found
 
+    def _own_entries(self) -> Iterable[Entry]:
+        """Return the archive's entries if it is of the target. Another database never had most of them."""
+        return self.toc.entries if self.toc.dbname == self.facts.name else ()
+
     def _unlinked(self, left_out: list[Entry]) -> list[Link]:
         links = []
         for entry in left_out:
@@ -392,14 +396,6 @@ class _Planner:
             if key in keys
             for one in states
         ]
-
-    def _other_sequences_behind(self, journal: Journal) -> list[SequencePosition]:
-        """Return the source's positions for the sequences that no table has, if they were set back since."""
-        used = {position.key for position in journal.sequences} | self.relations.table.keys()
-        entries = [
-            entry for entry in self.toc.entries if entry.kind == "SEQUENCE SET" and _key(entry) not in used
-        ]
-        return sequences.set_back(self.session, sequences.positions_in(entries))
 
     def _undo_schema(self, tables: list[RelationKey]) -> tuple[str, list[Finding]]:
         """Return the schema for the undo tables ("" for a new one) and any blocking findings.

@@ -30,7 +30,7 @@ def trigger_risks(
     sentences = []
     missed: set[str] = set()
     views: set[str] = set()
-    for trigger in read_triggers(session):
+    for trigger in read_triggers(session, changed):
         if trigger.table.oid in changed:
             views.update(view.name for view in trigger.views)
         for name, sentence in _ties(trigger, changed, restored):

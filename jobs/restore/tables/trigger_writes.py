@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
-from functools import cache, partial
-from typing import NamedTuple
+from functools import lru_cache, partial
+from typing import NamedTuple, TypeVar
 
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -20,13 +20,17 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 
 # ruff: noqa: S608  the queries are built from constants
 
+Found = TypeVar("Found")
+ByName = dict[str, dict[str, list[Found]]]  # What each name stands for in each schema.
+
 ON_INSERT, ON_DELETE, ON_UPDATE = 4, 8, 16  # in pg_trigger.tgtype
 # The root of a partition c, or else c. pg_partition_root() takes no lock.
 ROOT = f"""LATERAL (
     SELECT r.oid::bigint, {name_bytes("nspname")} AS schema, {name_bytes("r.relname")} AS name
     FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace
     WHERE r.oid = COALESCE(pg_partition_root(c.oid), c.oid)) AS root"""
-# Unlike pg_trigger, pg_depend keeps its xmin when a trigger is disabled or enabled.
+# Unlike pg_trigger, pg_depend keeps its xmin when a trigger is disabled or enabled. Printing a rule waits for
+# locks on its tables, so only the rules that name certain tables are read.
 TRIGGERS = f"""
 WITH found (kind, catalog, oid, xmin, name, relid, events, source, arguments, columns) AS (
     SELECT 'trigger', t.tableoid, t.oid, t.xmin, tgname, tgrelid, tgtype::int, prosrc, tgargs,
@@ -36,15 +40,18 @@ WITH found (kind, catalog, oid, xmin, name, relid, events, source, arguments, co
     UNION ALL SELECT 'rule', tableoid, oid, xmin, rulename, ev_class,
         CASE ev_type WHEN '2' THEN {ON_UPDATE} WHEN '3' THEN {ON_INSERT} ELSE {ON_DELETE} END,
         substring(pg_get_ruledef(oid) FROM ' TO .*'), '', '{{}}'
-    FROM pg_rewrite WHERE ev_type <> '1' AND ev_enabled IN ('O', 'A') AND oid >= 16384
+    FROM pg_rewrite WHERE ev_type <> '1' AND ev_enabled IN ('O', 'A') AND oid IN (
+        SELECT objid FROM pg_depend WHERE classid = 'pg_rewrite'::regclass
+        AND COALESCE(pg_partition_root(refobjid), refobjid) = ANY (%s::oid[]))
 )
 SELECT root.*, {name_bytes("f.source")}, f.arguments, f.kind, {name_bytes("f.name")}, f.events, f.columns,
     (SELECT min(age(d.xmin)) FROM pg_depend d WHERE (classid, objid) = (f.catalog, f.oid)), age(f.xmin)
 FROM found f JOIN pg_class c ON c.oid = f.relid AND relkind IN ('r', 'p'), {ROOT} ORDER BY f.name
 """
 FUNCTIONS = f"""
-SELECT DISTINCT {name_bytes("proname")}, {name_bytes("COALESCE(pg_get_function_sqlbody(p.oid), prosrc)")}
-FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+SELECT {name_bytes("nspname")}, {name_bytes("proname")},
+    {name_bytes("COALESCE(pg_get_function_sqlbody(p.oid), prosrc)")}
+FROM pg_proc p JOIN pg_language l ON l.oid = prolang JOIN pg_namespace n ON n.oid = pronamespace
 WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal') AND {name_bytes("proname")} = ANY (%s)
 """
 # The tables and materialized views with these names. A view stands for those that it reads.
@@ -65,14 +72,19 @@ NAME = r'(?:"[^"]+"|[\w$]+)'
 TARGET = rf"\s+(?:ONLY\s+)?(?:(?P<schema>{NAME})\.)?(?P<name>{NAME})"
 _pattern = partial(re.compile, flags=re.IGNORECASE | re.DOTALL)
 COMMENT = _pattern(r"--[^\n]*|/\*.*?\*/")
-CALL = _pattern(rf"({NAME})\s*\(")
+CALL = _pattern(rf"(?:({NAME})\.)?({NAME})\s*\(")
 WRITE = _pattern(rf"\b(?:(?:INSERT|MERGE)\s+INTO|UPDATE|DELETE\s+FROM){TARGET}(?=(?P<rest>[^;]*))")
 REFRESH = _pattern(rf"\bREFRESH\s+MATERIALIZED\s+VIEW(?:\s+CONCURRENTLY)?{TARGET}")
-READ = _pattern(rf"\b(?:FROM|JOIN){TARGET}")
+READ = _pattern(rf"\b(?:FROM|JOIN){TARGET}(?=(?P<rest>.*?)(?:\bTHEN\b|$))")
+STRING = _pattern(r"'[^']*'")
+INSERT = _pattern(r"\bINSERT\b")
+ROW_VALUE = _pattern(r"\b(?:NEW|OLD)\.|\$[0-9]")
+AGGREGATE = _pattern(r"\b(?:count|sum)\s*\(")
 REFUSAL = _pattern(r"\bRAISE\b(?!\s+(?:DEBUG|LOG|INFO|NOTICE|WARNING)\b)|\bASSERT\b")
 SET_CLAUSE = _pattern(r"\bSET\b(.*)")
+NOW = r"(?:timezone\s*\([^,]*,\s*)?\(?(?:now\s*\(|\w+_timestamp\b)"
 # Setting a column to the current time keeps no total.
-SET_COLUMNS = _pattern(rf"(?:^|,)\s*({NAME}|\([^()]*\))\s*=(?!\s*(?:now\s*\(|\w+_timestamp\b))")
+SET_COLUMNS = _pattern(rf"(?:^|,)\s*({NAME}|\([^()]*\))\s*=(?!\s*{NOW})")
 ASSIGNMENT = _pattern(rf"(?:;|\b(?:BEGIN|THEN|ELSE|LOOP))\s*NEW\.({NAME})\s*:?=|\bINTO\s+NEW\.({NAME})")
 
 
@@ -136,20 +148,22 @@ class Trigger:
         return f"The {self.kind} {self.name} of {self.table.name}"
 
 
-def read_triggers(session: Session) -> list[Trigger]:
-    """Return the enabled triggers and rules of all tables."""
-    rows = session.execute(TRIGGERS).fetchall()
+def read_triggers(session: Session, roots: Iterable[int]) -> list[Trigger]:
+    """Return the enabled triggers of all tables, and the rules that concern the tables `roots`."""
+    rows = session.execute(TRIGGERS, [list(roots)]).fetchall()
     if not rows:
         return []
     functions = _read_functions(session, {decode_name(row[3]) for row in rows})
-    read_code = cache(partial(_read_code, functions))  # With a schema per tenant, many have the same code.
-    codes = [read_code(decode_name(row[3]), decode_name(row[4])) for row in rows]
+    codes = []
+    for _, schema, _, source, arguments, *_ in rows:
+        code = _with_called_functions(COMMENT.sub(" ", decode_name(source)), decode_name(schema), functions)
+        codes.append(_read_code(code, decode_name(arguments)))
     relations = _find_relations(session, {one.name for code in codes for one in code.mentions})
     triggers = []
     for (oid, schema, table, _, _, kind, name, *facts), code in zip(rows, codes, strict=True):
         used: dict[_Use, dict[Relation, set[str]]] = {use: defaultdict(set) for use in _Use}
         for mention in code.mentions:
-            for relation in _resolve(mention, decode_name(schema), relations[mention.name]):
+            for relation in _resolve(mention.schema, decode_name(schema), relations[mention.name]):
                 used[mention.use][relation] |= mention.columns
         events, columns, age, state_age = facts
         trigger = Trigger(
@@ -171,29 +185,35 @@ def read_triggers(session: Session) -> list[Trigger]:
     return triggers
 
 
-def _read_functions(session: Session, sources: Collection[str]) -> dict[str, str]:
-    """Return the code of the functions that these sources call, directly or not, by name."""
-    functions: dict[str, str] = {}
-    while called := _calls(";".join([*sources, *functions.values()])) - functions.keys():
-        functions |= dict.fromkeys(called, "")
-        for name, source in session.execute(FUNCTIONS, [_encoded(called)]):
-            functions[decode_name(name)] += f";{COMMENT.sub(' ', decode_name(source))}"
+def _read_functions(session: Session, sources: Iterable[str]) -> ByName[str]:
+    """Return the code of the functions that these sources may call, directly or not."""
+    functions: ByName[str] = {}
+    code = ";".join(sources)
+    while called := {name for _, name in _calls(code)} - functions.keys():
+        functions |= {name: defaultdict(list) for name in called}
+        found = set()
+        for schema, name, source in session.execute(FUNCTIONS, [_encoded(called)]):
+            body = COMMENT.sub(" ", decode_name(source))
+            functions[decode_name(name)][decode_name(schema)].append(body)
+            found.add(body)
+        code = ";".join(found)
     return functions
 
 
-def _calls(code: str) -> set[str]:
-    return {_unquoted(name) for name in CALL.findall(code)}
+@lru_cache(maxsize=256)  # With a schema per tenant, many triggers have the same code.
+def _calls(code: str) -> set[tuple[str, str]]:
+    return {(_unquoted(schema), _unquoted(name)) for schema, name in CALL.findall(code)}
 
 
 def _encoded(names: Iterable[str]) -> list[bytes]:
     return [name.encode(errors="replace") for name in names]
 
 
-def _read_code(functions: Mapping[str, str], source: str, argument_text: str) -> _Code:
+@lru_cache(maxsize=256)
+def _read_code(code: str, argument_text: str) -> _Code:
     arguments = argument_text.split("\0")[:-1]
-    code = _with_called_functions(COMMENT.sub(" ", source), functions)
     derived = {_unquoted(first or second) for first, second in ASSIGNMENT.findall(code)}
-    if source.startswith("tsvector_update_trigger"):
+    if code.startswith("tsvector_update_trigger"):
         derived.add(arguments[0])
     mentions = list(_mentions(code))
     for argument in arguments:  # A shared function often gets its table's name, for format().
@@ -201,11 +221,12 @@ def _read_code(functions: Mapping[str, str], source: str, argument_text: str) ->
     return _Code(frozenset([*_names(code), *arguments]), frozenset(derived), mentions)
 
 
-def _with_called_functions(code: str, functions: Mapping[str, str]) -> str:
-    seen: set[str] = set()
+def _with_called_functions(code: str, own_schema: str, functions: ByName[str]) -> str:
+    seen: set[tuple[str, str]] = set()
     while called := _calls(code) - seen:
         seen |= called
-        code += "".join(functions.get(name, "") for name in sorted(called))
+        for schema, name in sorted(called):
+            code = ";".join([code, *_resolve(schema, own_schema, functions.get(name, {}))])
     return code
 
 
@@ -219,7 +240,16 @@ def _mentions(code: str) -> Iterator[_Mention]:
     for found in REFRESH.finditer(code):
         yield _mention(_Use.REFRESHES, found)
     if REFUSAL.search(code):
-        for found in READ.finditer(code):
+        for statement in STRING.sub("''", code).split(";"):
+            yield from _checks(statement)
+
+
+def _checks(statement: str) -> Iterator[_Mention]:
+    """Yield the tables whose rows a statement compares with the trigger's row, or adds up."""
+    if INSERT.search(statement):  # A log may look up its user.
+        return
+    for found in READ.finditer(statement):
+        if ROW_VALUE.search(found["rest"]) or AGGREGATE.search(statement):
             yield _mention(_Use.CHECKS, found)
 
 
@@ -235,18 +265,17 @@ def _unquoted(name: str) -> str:
     return name[1:-1] if name.startswith('"') else name.lower()
 
 
-def _find_relations(session: Session, names: Iterable[str]) -> dict[str, dict[str, list[Relation]]]:
-    """Return what each name stands for in each schema."""
-    found: dict[str, dict[str, list[Relation]]] = defaultdict(lambda: defaultdict(list))
+def _find_relations(session: Session, names: Iterable[str]) -> ByName[Relation]:
+    found: ByName[Relation] = defaultdict(lambda: defaultdict(list))
     for schema, name, oid, root_schema, root_name in session.execute(RELATIONS, [_encoded(names)]):
         root = Relation(oid, (decode_name(root_schema), decode_name(root_name)))
         found[decode_name(name)][decode_name(schema)].append(root)
     return found
 
 
-def _resolve(mention: _Mention, own_schema: str, by_schema: Mapping[str, list[Relation]]) -> list[Relation]:
+def _resolve(given: str, own_schema: str, by_schema: Mapping[str, list[Found]]) -> list[Found]:
     """The application's search_path is unknown, so look beside the trigger's table first."""
-    for schema in [mention.schema] if mention.schema else [own_schema, "public", *by_schema]:
+    for schema in [given] if given else [own_schema, "public", *by_schema]:
         if schema in by_schema:
             return by_schema[schema]
     return []

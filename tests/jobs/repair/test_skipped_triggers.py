@@ -143,8 +143,9 @@ CREATE TRIGGER runs AFTER DELETE ON tickets FOR EACH ROW EXECUTE FUNCTION run('t
         (TRIGGER.format("EXECUTE format('UPDATE public.%I SET n = 0', TG_ARGV[0])"), ["skipped-triggers"]),
         (TRIGGER.format("REFRESH MATERIALIZED VIEW public.listed"), ["stale-views"]),
         (TRIGGER.format("PERFORM pg_notify('tickets', 'gone')"), []),
+        (TRIGGER.format("IF NOT EXISTS (SELECT FROM public.totals) THEN RAISE 'from tickets'; END IF"), []),
     ],
-    ids=["rule", "view", "argument", "refresh", "notification"],
+    ids=["rule", "view", "argument", "refresh", "notification", "permission"],
 )
 def test_other_ways_to_keep_a_total_are_found(shop, keeper, risks):
     shop.run(TICKETS + keeper)
@@ -182,3 +183,11 @@ def test_revert_stops_if_the_trigger_was_disabled_during_the_mistake(repairs):
     job = repairs.attempt(*each(mistake))
     assert (risks_of(job), "`--table" in job.error) == (STOPPED, False)
     assert shop.run(WRONG_BALANCES) == []
+
+
+def test_later_input_of_a_column_that_the_mistake_left_alone_is_no_risk(shop):
+    shop.run(LINES.replace("NEW.price * NEW.quantity", "COALESCE(NEW.total, NEW.price * NEW.quantity)"))
+    changes = shop.mistake("UPDATE lines SET price = 0")
+    shop.run("UPDATE lines SET quantity = 5")
+    assert shop.repair(changes).risks == []
+    assert shop.ask("SELECT price, quantity, total FROM lines") == [(10, 5, 10)]

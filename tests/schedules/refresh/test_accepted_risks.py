@@ -84,8 +84,11 @@ def test_a_refresh_that_loses_a_user_mapping_of_its_target_is_unfinished(site):
     assert completed(site.refresh()).found_risks == []
 
 
-def test_a_refresh_keeps_the_address_of_its_targets_foreign_server(site):
-    site.edit(refresh_target=site.register("staging", servers.SUPERUSER))
+@pytest.mark.parametrize(
+    "script", ["", "ALTER SERVER crm OPTIONS (SET host 'staging', ADD port '1', DROP dbname)"]
+)
+def test_a_refresh_keeps_the_address_of_its_targets_foreign_server(site, script):
+    site.edit(refresh_target=site.register("staging", servers.SUPERUSER), refresh_sql=script)
     server = "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER crm FOREIGN DATA WRAPPER w OPTIONS ({})"
     site.sql(server.format("host 'staging', port '1'"))
     site.sql(server.format("host 'production', dbname 'crm'"), "shop")

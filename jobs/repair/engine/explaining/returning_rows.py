@@ -8,7 +8,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.staging.staged import Staged
-from jobs.restore.tables.large_objects import LACKING, LACKING_MESSAGE, REMEDY
+from jobs.restore.tables.large_objects import LACKING, LACKING_MESSAGE, NAMES_A_TABLE, REMEDY
 from jobs.restore.tables.subscribers import subscriber_risks
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
@@ -21,7 +21,8 @@ def risks(session: Session, tables: Sequence[Staged], report: RepairReport) -> I
     for staged in tables:
         rows = sql.SQL(staged.planned("insert", "update"))
         for column in staged.stored:
-            if column.base_type != "oid" or not (staged.has_inserts or column.name in staged.changed):
+            is_written = staged.has_inserts or column.name in staged.changed
+            if column.base_type != "oid" or not is_written or NAMES_A_TABLE.search(column.name):
                 continue
             if session.execute(LACKING.format(table=rows, column=sql.Identifier(column.name))).rowcount:
                 name = f"{staged.live.name}.{column.name}"

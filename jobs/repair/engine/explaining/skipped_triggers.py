@@ -43,7 +43,7 @@ ADD_COLUMNS = "Repair these columns too."
 def find_triggers(session: Session, tables: Sequence[Staged]) -> None:
     """Set the `triggers` and `trigger_inputs` of each table."""
     by_table = defaultdict(list)
-    for trigger in read_triggers(session):
+    for trigger in read_triggers(session, [staged.live.table.oid for staged in tables]):
         for table in {trigger.table, *trigger.totals}:
             by_table[table.oid].append(trigger)
     for staged in tables:
@@ -177,7 +177,7 @@ class _Check:
         # A row whose inputs all return to their old values is right, whatever was written in between.
         is_mixed = f"NOT {same_text('p', 'o', known)} AND NOT {same_text('p', 'l', known)}"
         if rows := self._count(staged, f"p.pgbr_action = 'update' AND {is_mixed}"):
-            names = _results(trigger)
+            names = _results(staged, trigger)
             message = (
                 f"{trigger} computes {format_names(names)}. Later writes have changed its inputs in "
                 f"{pluralize(rows, 'row')} to repair, so the old results no longer fit."
@@ -233,9 +233,10 @@ def _meaningful(columns: Collection[str]) -> list[str]:
     return sorted(name for name in columns if not bookkeeping_of(name))
 
 
-def _results(trigger: Trigger) -> list[str]:
-    """Return the full names of the columns that a trigger computes."""
-    names = [f"{trigger.table.name}.{name}" for name in _meaningful(trigger.derived)]
+def _results(staged: Staged, trigger: Trigger) -> list[str]:
+    """Return the full names of a trigger's totals, and of the columns that it has derived in the changes."""
+    derived = _meaningful(trigger.derived.intersection(staged.changed))
+    names = [f"{trigger.table.name}.{name}" for name in derived]
     for table, columns in trigger.totals.items():
         names += [f"{table.name}.{name}" for name in _meaningful(columns)]
     return names
@@ -243,7 +244,7 @@ def _results(trigger: Trigger) -> list[str]:
 
 def _inputs(staged: Staged, trigger: Trigger) -> set[str]:
     """Return the columns from which a table's trigger computes other values."""
-    if not _results(trigger):
+    if not _results(staged, trigger):
         return set()
     names = {column.name for column in staged.stored}
     return set(_meaningful(names & trigger.words - trigger.derived))

@@ -38,7 +38,9 @@ def find(session: Session, tables: Sequence[Staged], links: Links) -> tuple[list
             if parent and parent.has_deletes:
                 is_same = parent.live.same_key("n", "p")
                 query += f" AND NOT EXISTS (SELECT FROM {parent.new} n WHERE {is_same})"
-            rows = queries.fetch(query)
+            # With a sender and a recipient, it is unknown by which of them the column counts.
+            is_ambiguous = _count_links(references, child_key, parent_key) > 1
+            rows = None if is_ambiguous else queries.fetch(query)
             if rows is None:
                 unchecked.append(f"{table.name}.{name}")
             elif wrong := rows[0][0]:
@@ -47,7 +49,11 @@ def find(session: Session, tables: Sequence[Staged], links: Links) -> tuple[list
                     f"then disagrees with the rows of {child.live.name}."
                 )
                 risks.append(FoundRisk("stale-counts", message, [table.name], wrong))
-    return risks, [UNCHECKED.format(format_names(unchecked))] if unchecked else []
+    return risks, [UNCHECKED.format(format_names(set(unchecked)))] if unchecked else []
+
+
+def _count_links(references: Sequence[tuple[Key, Key]], child: Key, parent: Key) -> int:
+    return sum((one.table, other.table) == (child.table, parent.table) for one, other in references)
 
 
 def _changes_parents(child: Staged | None, key: Key) -> bool:
@@ -66,7 +72,7 @@ def _unrepaired_counts(child: Staged, table: LinkedTable, parent: Staged | None)
 
 
 def _miscounted_query(staged: Staged, child: Key, table: LinkedTable, parent: Key, name: str) -> str:
-    """Return a query for the number of parents p that gain or lose children, and then miscount them."""
+    """Return a query for the number of parents p that count their children now, and gain or lose some."""
     pairs = zip(qualified("c", child.columns), qualified("p", parent.columns), strict=True)
     refers = " AND ".join(f"{left} = {right}" for left, right in pairs)
     live = staged.live
@@ -81,4 +87,4 @@ def _miscounted_query(staged: Staged, child: Key, table: LinkedTable, parent: Ke
     gains = f"SELECT {columns}, sum(pgbr_step) AS pgbr_gain FROM ({steps}) AS steps GROUP BY {columns}"
     present = f"SELECT count(*) FROM {live.source} c WHERE {refers}"
     return f"""SELECT count(*) FROM {table.source} p JOIN ({gains}) c ON {refers}
-        WHERE pgbr_gain <> 0 AND p.{quote_identifier(name)} <> pgbr_gain + ({present})"""
+        WHERE pgbr_gain <> 0 AND p.{quote_identifier(name)} = ({present})"""

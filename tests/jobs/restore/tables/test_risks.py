@@ -172,3 +172,26 @@ def test_restore_is_unfinished_if_a_sequence_without_a_table_was_restarted(make_
 
     live.run(" ".join(row.warnings).partition("run: ")[2].partition(";")[0])
     assert live.ask("INSERT INTO notes VALUES (nextval('ids')) RETURNING id") == [2]
+
+
+TENANT = """
+CREATE SCHEMA {0}; CREATE TABLE {0}.lines (n int); CREATE TABLE {0}.totals (n bigint);
+CREATE FUNCTION {0}.recount() RETURNS void LANGUAGE sql AS 'UPDATE {0}.totals SET n = n + 1';
+CREATE FUNCTION {0}.keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM {0}.recount(); UPDATE public.tenants SET seen = timezone('utc', now()); RETURN NULL; END $$;
+CREATE TRIGGER keeps AFTER INSERT ON {0}.lines EXECUTE FUNCTION {0}.keep();
+"""
+UNRELATED = """
+CREATE TABLE tenants (seen timestamp); CREATE RULE stay AS ON DELETE TO tenants DO INSTEAD NOTHING;
+CREATE SEQUENCE tickets; SELECT setval('tickets', 500); SELECT lo_create(0);
+"""
+
+
+def test_restore_of_one_tenant_meets_no_risk_from_the_rest_of_the_database(make_live):
+    audit = "CREATE TABLE a.audit AS SELECT 99999::oid AS relid"
+    live = make_live(UNRELATED + TENANT.format("a") + TENANT.format("b") + audit)
+    live.run("ALTER SEQUENCE tickets RESTART")
+    assert "a.totals" in live.enqueue("--table=a.lines", "--yes").err
+    with live.connect() as migration, migration.transaction():
+        migration.execute("LOCK tenants")
+        assert live.restore("--table=a.*").found_risks == []
