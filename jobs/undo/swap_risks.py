@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+import psycopg
+
 from jobs.kinds import REFRESH
 from jobs.restore.access_check.swapped import SwappedAccess
 from jobs.restore.preflight.live_state import replication_risks
@@ -32,7 +34,9 @@ def require_accepted(lock: TargetLock, row: TargetJob, action: UndoAction, accep
     except ConnectionFailed:
         pass  # Undo must work even if a database accepts no connections, as the one that a refresh keeps.
     except PgToolsError as error:
-        message = f"pgbr could not compare the access in both databases: {str(error).rstrip('.')}."
-        risks.append(FoundRisk("access-gained", message, remedy="Try again when no table is locked."))
+        # Names in a SQL_ASCII database may never be readable, so trying again would not help.
+        if not isinstance(error.__cause__, psycopg.errors.CharacterNotInRepertoire):
+            message = f"pgbr could not compare the access in both databases: {str(error).rstrip('.')}."
+            risks.append(FoundRisk("access-gained", message, remedy="Try again when no table is locked."))
     if any(risk.name not in accepted for risk in risks):
         raise RisksNotAccepted([replace(risk, accepted=risk.name in accepted) for risk in risks])

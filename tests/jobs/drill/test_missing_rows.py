@@ -71,7 +71,9 @@ def test_a_migration_from_a_standby_names_the_unlogged_tables(restores: Restores
     order = MigrationOrder(restores.backups.register(standby), restores.at(server, name), "new", name)
     row = completed(restores.migrate(order))
     assert number(server, name, "SELECT count(*) FROM carts") == 0
-    assert "public.carts and public.sessions" in str(row.warnings)
+    assert [(risk.name, risk.objects) for risk in row.found_risks] == [
+        ("rows-not-migrated", ["public.carts", "public.sessions"])
+    ]
 
 
 def test_row_security_warning_names_the_filtered_tables(drills: Drills, tenants: Source) -> None:
