@@ -92,7 +92,8 @@ def read_columns(loader: ArchiveLoader, database: str, sql: str) -> Columns:
     with cancellable_session(loader.lock, database, loader.control) as session:
         columns = dict(session.execute(COLUMNS).fetchall())
         children = session.execute(CHILDREN).fetchall()
-    scrubbed_roots, missed = set(), []
+    scrubbed_roots = set()
+    missed = []
     for root, table, names in children:
         if any(_parts_about(sql, name) for name in names):
             scrubbed_roots.add(root)

@@ -38,10 +38,12 @@ def excluded_tables(inside: Session, toc: Toc | None, dumped_with: Mapping[str, 
 
 def with_live_partitions(inside: Session, keys: Collection[RelationKey]) -> set[str]:
     """Return the names of the target's tables that are dropped together with these."""
-    tables = list_tables(inside).items()
-    return {
-        qualified_name(key) for key, table in tables if any(one in keys for one in (key, *table.ancestors))
-    }
+    dropped = set(keys)
+    names = set()
+    for key, table in list_tables(inside).items():
+        if key in dropped or dropped.intersection(table.ancestors):
+            names.add(qualified_name(key))
+    return names
 
 
 def missing_rows_risks(inside: Session, database: str, incomplete: Collection[str]) -> Iterator[FoundRisk]:

@@ -30,7 +30,8 @@ def keep_options(old: Session, new: Session, script: str) -> None:
     for name, loaded in new.execute(OPTIONS).fetchall():
         if own.get(name, loaded) == loaded or name.lower() in altered:
             continue
-        kept, actions = own[name] or {}, []
+        kept = own[name] or {}
+        actions = []
         for option in {*kept, *(loaded or ())}:
             if option not in kept:
                 actions.append(sql.SQL("DROP {}").format(sql.Identifier(option)))

@@ -108,7 +108,8 @@ class NamePattern:
             return
         matching.sort(key=lambda table: (table[0] != "public", table))
         schemas = format_names(schema for schema, _ in matching)
-        one, every = shlex.quote(name_pattern(*matching[0])), shlex.quote(f"*.{self.text}")
+        one = shlex.quote(name_pattern(*matching[0]))
+        every = shlex.quote(f"*.{self.text}")
         advice = f"Add the schema, as in `--table {one}`, or select all of them with `--table {every}`."
         raise InvalidFlags([f"The table {self.text} is in several schemas: {schemas}. {advice}"])
 

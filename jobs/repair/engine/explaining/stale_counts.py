@@ -27,9 +27,11 @@ def find(session: Session, tables: Sequence[Staged], links: Links) -> tuple[list
     references = [pair for pair in links.references if _changes_parents(staged.get(pair[0].table), pair[0])]
     parents = read_linked_tables(session, {parent.table for _, parent in references})
     queries = BoundedQueries(session)
-    risks, unchecked = [], []
+    risks = []
+    unchecked = []
     for child_key, parent_key in references:
-        child, parent = staged[child_key.table], staged.get(parent_key.table)
+        child = staged[child_key.table]
+        parent = staged.get(parent_key.table)
         table = parents.get(parent_key.table)
         if table is None:
             continue

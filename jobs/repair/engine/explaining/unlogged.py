@@ -33,7 +33,8 @@ def add_findings(session: Session, changes: Changes, first_xid: int | None) -> N
     queries = BoundedQueries(session)
     is_own = f"xmin::text::bigint IN ({number_list(changes.xids)})"
     is_older = f"age(xmin) > age('{first_xid}'::xid)"
-    names, unchecked = [], []
+    names = []
+    unchecked = []
     tables = session.execute(UNLOGGED, [list(changes.xids)]).fetchall()
     for name, table, has_lost_rows, was_truncated in tables:
         rows = f"SELECT 1 FROM ONLY {table} WHERE"
