@@ -156,8 +156,8 @@ def read_triggers(session: Session, roots: Iterable[int]) -> list[Trigger]:
     functions = _read_functions(session, {decode_name(row[3]) for row in rows})
     codes = []
     for _, schema, _, source, arguments, *_ in rows:
-        code = _with_called_functions(COMMENT.sub(" ", decode_name(source)), decode_name(schema), functions)
-        codes.append(_read_code(code, decode_name(arguments)))
+        text = _with_called_functions(COMMENT.sub(" ", decode_name(source)), decode_name(schema), functions)
+        codes.append(_read_code(text, decode_name(arguments)))
     relations = _find_relations(session, {one.name for code in codes for one in code.mentions})
     triggers = []
     for (oid, schema, table, _, _, kind, name, *facts), code in zip(rows, codes, strict=True):

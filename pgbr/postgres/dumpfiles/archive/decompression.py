@@ -31,7 +31,7 @@ SKIPPABLE_MAGIC = b"\x2a\x4d\x18"
 PIECE_BYTES = 1 << 20
 # The default limit of `zstd -d`. Without a limit, a few bytes could demand gigabytes of memory.
 MAX_WINDOW_BYTES = 1 << 27
-ZSTD_LIMITS = {zstd.DecompressionParameter.window_log_max: MAX_WINDOW_BYTES.bit_length() - 1}
+ZSTD_LIMITS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: MAX_WINDOW_BYTES.bit_length() - 1}
 TRUNCATED = "The {} data is truncated. Create or upload the file again."
 CORRUPT = "The {} data is corrupt{}: {}. Create or upload the file again."
 NEEDS_MEMORY = f" or needs more than {MAX_WINDOW_BYTES >> 20} MiB of memory"
