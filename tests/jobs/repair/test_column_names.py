@@ -55,7 +55,7 @@ def test_no_name_of_a_column_matters(repairs):
         ([f"--at={start}", "--table=users"], [20, 21, 0, 20, 7, 0]),
     ):
         preview = repairs.repair(*options, "--where=users.id<6", "--preview")
-        job = repairs.repair(f"--apply={preview.id}", "--skip-conflicts")
+        job = repairs.repair(f"--apply={preview.id}", "--skip-conflicts", "--accept=likely-duplicates")
         assert shop.run(users) == expected
         operations.undo(job, by=shop.user)
         assert shop.run(users) == damaged

@@ -131,9 +131,9 @@ def test_refunded_charge_counts_even_if_the_selection_leaves_it_out(repairs):
     shop.commit("DELETE FROM charges WHERE id = 1")
     preview = repairs.repair(*each(mistake), "--adjust-column=balance", "--skip-conflicts", "--preview")
     for selection in ("--column=balance", "--table=accounts"):
-        row = repairs.repair(f"--apply={preview.id}", selection)
+        row = repairs.repair(f"--apply={preview.id}", selection, "--accept=skipped-triggers")
         assert shop.run("SELECT balance FROM accounts") == [100, 100]
-        operations.undo(row, by=shop.user)
+        operations.undo(row, by=shop.user, accept=["skipped-triggers"])
 
 
 def test_rest_is_reverted_as_advised_after_the_repaired_user_was_active(repairs):
