@@ -73,7 +73,6 @@ def check(server: servers.TestServer, restored: str, toc: Toc, globals_sql: byte
         side.add_database(DatabaseSettings.default(servers.APP))
     source_roles = resolve_roles(parse_roles(globals_sql))
     comparison = Comparison(after, before, source, resolve_roles(roles), source_roles, set())
-    comparison.run()
     return list(access_warnings(comparison, RestoreFlags(), restored, servers.SUPERUSER))
 
 
