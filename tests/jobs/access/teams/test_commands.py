@@ -154,7 +154,7 @@ def test_apply_config_creates_teams_and_syncs_members_but_keeps_sso_members(
 
     assert 'members.bob: "viewer" -> "admin"' in said.out
     assert roles(team) == {"bob": "admin", "eve": "viewer"}
-    assert "line 2: teams.ops.members.bob" in apply('[teams.ops]\nmembers = { bob = "boss" }\n').err
+    assert "teams.ops.members.bob" in apply('[teams.ops]\nmembers = { bob = "boss" }\n').err
     assert "last admin" in apply("[teams.ops]\nmembers = {}\n").err
     for arguments in (("--user", "bob"), ("--team", "ops")):
         assert "Only a superuser can define teams" in apply(first, *arguments).err

@@ -36,7 +36,8 @@ def test_move_and_old_file_say_what_to_change_and_following_that_works(
     assert "Remove nightly from [channels.hook] in pgbr.toml" in page
     assert "config export --team ops" in page
     errors = apply(FILE, "--json").objects[0]["errors"]
-    assert sorted(error["line"] for error in errors) == [1, 3, 6, 7]
+    tables = sorted(error["key"].split(".")[0] for error in errors)
+    assert tables == ["channels", "databases", "pitr", "schedules"]
     assert all("'shop' was moved to the team ops" in error["message"] for error in errors)
 
     assert apply(CHANNEL, "--prune").code == 0
