@@ -48,7 +48,8 @@ class _Documented(BaseCommand):
 
 def _add_advice_to_errors(parser: ArgumentParser) -> None:
     """Say what to do with a stray argument: a connection string, or a second pattern after one option."""
-    fail, options = parser.error, parser._option_string_actions
+    fail = parser.error
+    options = parser._option_string_actions
 
     def error(message: str) -> NoReturn:
         from pgbr.postgres.client.connection.user_input import is_connection_string

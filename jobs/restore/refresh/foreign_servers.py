@@ -23,7 +23,7 @@ USER_MAPPINGS = "SELECT usename::text, srvname::text FROM pg_user_mappings"
 def keep_options(old: Session, new: Session, script: str) -> None:
     """Give each server of the loaded database the options that its namesake has in the target.
 
-    Those that the refresh's `script` alters are left to it.
+    A server is skipped if the refresh's `script` alters its options.
     """
     own = dict(old.execute(OPTIONS).fetchall())
     altered = ALTERED.findall(normalize(script))

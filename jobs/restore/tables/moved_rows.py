@@ -66,7 +66,9 @@ def doubled_row_risks(
 
 def lost_partition_risks(filled: Sequence[RelationKey], tables: Sequence[LiveTable]) -> Iterator[FoundRisk]:
     """Yield a risk if an Undo or Redo has rows from partitions that the live `tables` no longer have."""
-    leaves = {leaf.key for live in tables for leaf in live.leaves}
+    leaves: set[RelationKey] = set()
+    for live in tables:
+        leaves.update(leaf.key for leaf in live.leaves)
     if lost := [qualified_name(key) for key in filled if key not in leaves]:
         message = (
             f"The rows that were kept from {format_names(lost)} would go to another partition, because that "

@@ -23,7 +23,11 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 Found = TypeVar("Found")
 ByName = dict[str, dict[str, list[Found]]]  # What each name stands for in each schema.
 
-ON_INSERT, ON_DELETE, ON_UPDATE = 4, 8, 16  # in pg_trigger.tgtype
+# The bits of pg_trigger.tgtype.
+ON_INSERT = 4
+ON_DELETE = 8
+ON_UPDATE = 16
+
 # The root of a partition c, or else c. pg_partition_root() takes no lock.
 ROOT = f"""LATERAL (
     SELECT r.oid::bigint, {name_bytes("nspname")} AS schema, {name_bytes("r.relname")} AS name
@@ -125,9 +129,12 @@ class _Code(NamedTuple):
 class Trigger:
     """An enabled trigger or rule. `columns` are those of UPDATE OF, and `words` all names in its code.
 
-    `age` is that of the transaction that created it, and `state_age` of the last one that enabled it. It
-    sets the `derived` columns of its own row, and the `totals` columns of existing rows in some tables. It
-    inserts or deletes rows in `logs`, refreshes `views`, and may refuse a row after reading `checked` tables.
+    - `age`, `state_age`: the ages of the transactions that created it and that last enabled it.
+    - `derived`: the columns that it assigns in NEW.
+    - `totals`: the columns that it updates, by table.
+    - `logs`: the tables in which it inserts or deletes rows.
+    - `views`: the materialized views that it refreshes.
+    - `checked`: the tables that it reads to decide whether to reject a row.
     """
 
     table: Relation
@@ -155,10 +162,12 @@ def read_triggers(session: Session, roots: Iterable[int]) -> list[Trigger]:
         return []
     functions = _read_functions(session, {decode_name(row[3]) for row in rows})
     codes = []
+    names: set[str] = set()
     for _, schema, _, source, arguments, *_ in rows:
         text = _with_called_functions(COMMENT.sub(" ", decode_name(source)), decode_name(schema), functions)
         codes.append(_read_code(text, decode_name(arguments)))
-    relations = _find_relations(session, {one.name for code in codes for one in code.mentions})
+        names.update(mention.name for mention in codes[-1].mentions)
+    relations = _find_relations(session, names)
     triggers = []
     for (oid, schema, table, _, _, kind, name, *facts), code in zip(rows, codes, strict=True):
         used: dict[_Use, dict[Relation, set[str]]] = {use: defaultdict(set) for use in _Use}

@@ -194,8 +194,7 @@ class _Check:
 
     def _left_kinds(self, table: Relation) -> Sequence[str]:
         """Return the kinds of change to a table that the repair may leave in place."""
-        is_kept = any(NamePattern(text, 1).matches(*table.key) for text in self.policy.keep_tables)
-        if is_kept or table.name in self.left_out:
+        if _matches_any(self.policy.keep_tables, table) or table.name in self.left_out:
             return KINDS
         return () if self.policy.includes_trigger_writes else self.left_kinds.get(table.name, KINDS)
 
@@ -210,9 +209,9 @@ class _Check:
         """Return the advice for tables whose changes the repair does not take back in full."""
         if any(staged.fit.hints.is_undo for staged, _ in self.plans.values()):
             return otherwise
-        patterns = [NamePattern(text, 1) for text in self.policy.named_tables]
-        unnamed = [table for table in tables if not any(one.matches(*table.key) for one in patterns)]
-        if not (patterns and unnamed):
+        selected = self.policy.named_tables
+        unnamed = [table for table in tables if not _matches_any(selected, table)]
+        if not (selected and unnamed):
             advice = [WHOLE_TRANSACTIONS]
         else:
             advice = [ADD_TABLES.format(" ".join(f"`--table {name_argument(*one.key)}`" for one in unnamed))]
@@ -227,6 +226,10 @@ def _uncovered(trigger: Trigger, names: list[str], remedy: str) -> FoundRisk:
         "does not cover."
     )
     return FoundRisk("skipped-triggers", message, names, remedy=remedy)
+
+
+def _matches_any(patterns: Collection[str], table: Relation) -> bool:
+    return any(NamePattern(text, 1).matches(*table.key) for text in patterns)
 
 
 def _meaningful(columns: Collection[str]) -> list[str]:

@@ -1,4 +1,4 @@
-"""What a table restore says about the partitions, views and large objects around its tables."""
+"""A table restore reports the partitions, views and large objects that relate to its tables."""
 
 import pytest
 
