@@ -5,8 +5,6 @@ from contextlib import contextmanager
 
 from pgbr.postgres.client.mask import mask_secrets, passwords_in_arguments
 
-UNENCRYPTED = "unencrypted"  # the name of the risk that `EncryptionWouldEnd` reports
-
 
 class ServiceError(Exception):
     """The request cannot be fulfilled. The message gives the reason and the remedy."""
@@ -59,7 +57,7 @@ class EncryptionWouldEnd(InvalidValue):
     """With the storage in the setting `field`, data that is encrypted today would be stored unencrypted."""
 
     def __init__(self, field: str, what: str) -> None:
-        advice = f"Choose an encrypted storage, or use `--accept {UNENCRYPTED}`."
+        advice = "Choose an encrypted storage, or use `--accept unencrypted`."
         super().__init__(field, f"{what} would be stored unencrypted. {advice}")
 
 

@@ -5,20 +5,19 @@ Enqueueing runs in the caller's transaction, so a request that is rolled back en
 
 from __future__ import annotations
 
-import shlex
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 from django.contrib.auth.models import User
 
 from jobs.access.audit import record_action
-from jobs.access.roles import is_backup_only, is_database_limited, sees_all_users, token_of, visible_to
+from jobs.access.roles import is_backup_only, is_database_limited, visible_to
 from jobs.catalog.storages import usable_storages
 from jobs.databases.conninfo import set_connection
-from jobs.errors import AmbiguousName, Forbidden, NotFound, ServiceError
+from jobs.databases.lookup import find_database
+from jobs.errors import Forbidden, NotFound, ServiceError
 from jobs.models import Database, Storage
 from jobs.queue.enqueue import enqueue, enqueue_many
-from pgbr.invocation import command
 
 # These names need hundreds of modules that most commands never use, so each is imported on first use.
 _DEFERRED = {
@@ -95,28 +94,6 @@ __all__ = [
     "undo",
     "visible_to",
 ]
-
-
-def find_database(user: User, name: str) -> Database:
-    """Return the database called `name`, preferring the user's own. Raise `NotFound`."""
-    named = visible_to(user, Database.objects.filter(name=name))
-    found = named.filter(user_id=user.pk).first()
-    if found is None and sees_all_users(user):
-        candidates = list(named[:2])
-        if len(candidates) > 1:
-            raise AmbiguousName(
-                f"Several users have a database named {name!r}.", "Choose the owner with --user or --team."
-            )
-        found = candidates[0] if candidates else None
-    if found is None and token_of(user) is None:  # A personal token must learn nothing of a team's objects.
-        shared = Database.objects.filter(name=name, user__team__memberships__member_id=user.pk)
-        if team := shared.order_by("user__team__name").values_list("user__team__name", flat=True).first():
-            raise NotFound(f"The database {name!r} belongs to a team. Add --team {shlex.quote(team)}.")
-    if found is None:
-        names = visible_to(user, Database.objects.order_by("name")).values_list("name", flat=True)
-        known = ", ".join(names.distinct()[:10]) or f"none yet (see `{command('database add')}`)"
-        raise NotFound(f"There is no database named {name!r}. Available: {known}.")
-    return found
 
 
 def find_storage(database: Database, name: str, *, by: User | None = None) -> Storage:

@@ -297,23 +297,23 @@ UPKEEP_DUTIES = [
     ("jobs.catalog.sweep.recheck.recheck_due", "watch", 2 * HEARTBEAT_SECONDS),
 ]
 # Dotted paths of the functions that yield `jobs.notifications.problems.Alert` objects for ongoing problems.
-NOTIFIED_TROUBLES = ["jobs.health.problems.current_alerts"]
-# Dotted paths of the functions that detect problems, likely root causes first. See `jobs.health.problems`.
+NOTIFIED_TROUBLES = ["dashboard.health.problems.current_alerts"]
+# Dotted paths of the functions that detect problems, likely root causes first. See `dashboard.health.problems`.
 PROBLEM_DETECTORS = [
-    "jobs.health.blocking_jobs.blocking_problems",
-    "jobs.health.detectors.worker_problems",
-    "schedules.problems.destination_problems",
-    "jobs.health.detectors.storage_problems",
-    "jobs.health.storage_forecast.risk_problems",
-    "schedules.locks.status.extension_problems",
-    "jobs.health.lost.loss_problems",
-    "schedules.problems.schedule_problems",
-    "jobs.health.pitr_detectors.server_problems",
-    "jobs.health.suspect_jobs.suspect_job_problems",
-    "jobs.health.kept_data.kept_data_problems",
-    "jobs.health.detectors.anomaly_problems",
-    "jobs.health.detectors.corrupt_copy_problems",
-    "schedules.problems.self_backup_problems",
+    "dashboard.health.detectors.blocking_jobs.blocking_problems",
+    "dashboard.health.detectors.workers.worker_problems",
+    "dashboard.health.detectors.schedules.destination_problems",
+    "dashboard.health.detectors.storages.storage_problems",
+    "dashboard.health.detectors.storage_forecast.risk_problems",
+    "dashboard.health.detectors.storages.extension_problems",
+    "dashboard.health.detectors.lost.loss_problems",
+    "dashboard.health.detectors.schedules.schedule_problems",
+    "dashboard.health.pitr_detectors.server_problems",
+    "dashboard.health.detectors.suspect_jobs.suspect_job_problems",
+    "dashboard.health.detectors.kept_data.kept_data_problems",
+    "dashboard.health.detectors.storages.anomaly_problems",
+    "dashboard.health.detectors.storages.corrupt_copy_problems",
+    "dashboard.health.detectors.schedules.self_backup_problems",
 ]
 # The dotted path of a function that returns (id, name) pairs for a user's schedules.
 SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
@@ -329,6 +329,6 @@ AFTER_UNPIN = "schedules.prune.task.postpone_unpinned"
 APPLY_CONFIG = "dashboard.config.startup.apply_at_startup"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.
 DOCTOR_CHECKS = [
-    "schedules.doctor.check_schedules",
+    "dashboard.health.doctor.schedules.check_schedules",
     "dashboard.accounts.sso.doctor.check_sso",
 ]

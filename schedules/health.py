@@ -23,7 +23,7 @@ from django.db.models.functions import Coalesce, JSONObject, Left, Now
 from jobs.catalog.compiled_columns import compiled_columns
 from jobs.catalog.usable_copies import not_lost, only_in, uncounted_storages
 from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob
-from jobs.models.history import Proof, Status
+from jobs.models.history import DrillOutcome, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.scope_queries import has_data, is_full
 from jobs.models.storage import CopyState
@@ -162,7 +162,7 @@ def _parse_failed_drill(found: Mapping[str, Any] | None) -> FailedDrill | None:
         backup_id=UUID(found["backup_id"]) if found["backup_id"] else None,
         at=datetime.fromisoformat(found["at"]),
         error=found["error"] or "No reason was recorded.",
-        backup_failed=found["proof"] == Proof.FAILED,
+        backup_failed=found["proof"] == DrillOutcome.FAILED,
     )
 
 
@@ -222,7 +222,7 @@ def _unresolved_drill() -> Case:
     passed_later = BackupJob.objects.filter(
         schedule_id=OuterRef(OuterRef("id")),
         completed_at__gte=OuterRef("backup_at"),
-        proof__in=[Proof.PROVEN, Proof.PARTLY],
+        proof__in=[DrillOutcome.PASSED, DrillOutcome.WITH_GAPS],
         proof_at__gt=OuterRef("completed_at"),
     )
     finished = RestoreJob.objects.filter(

@@ -16,16 +16,17 @@ from django.db.models.functions import Now
 from jobs.access.audit import record_action
 from jobs.access.destructive import one_message
 from jobs.catalog.encryption import missing_key_warning
-from jobs.errors import UNENCRYPTED, EncryptionWouldEnd, InvalidValue
+from jobs.drill.recovery.enqueue import request_drill_if_changed, request_pitr_drill
+from jobs.errors import EncryptionWouldEnd, InvalidValue
 from jobs.models import Database
 from jobs.models.pitr import PitrServer
 from jobs.pitr.base_backup.enqueue import request_base_backup
 from jobs.pitr.base_backup.lineage import why_skipped
-from jobs.pitr.recovery.drill import request_drill_if_changed, request_pitr_drill
 from jobs.pitr.servers import require_superuser, server_for
 from jobs.pitr.setup import enable, grace
 from jobs.pitr.setup.options import PitrSettings, default_storage_for
 from jobs.pitr.windows import usable_bases
+from jobs.risks.table import UNENCRYPTED
 from schedules import cron
 from schedules.cron.user_input import read_timing, read_zone
 from schedules.encryption import has_encrypted_dumps

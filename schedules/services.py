@@ -22,11 +22,12 @@ from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, sees_all_users
 from jobs.backup.enqueue import primary_storage
 from jobs.catalog.storages import is_disabled, require_destination
-from jobs.errors import UNENCRYPTED, EncryptionWouldEnd, InvalidValue
+from jobs.errors import EncryptionWouldEnd, InvalidValue
 from jobs.metadata.sql import fetch_rows
 from jobs.models import Database
 from jobs.queue.cancel import cancel_reruns
-from jobs.risks.table import accepted_risks
+from jobs.risks.table import UNENCRYPTED
+from jobs.runtime.acceptance import accepted_risks
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
 from pgbr.invocation import command
 from schedules import cron, pings, reruns, spec, tick

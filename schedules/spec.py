@@ -8,9 +8,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from jobs.catalog.storages import destination_error, usable_storages
-from jobs.errors import UNENCRYPTED, InvalidValue
+from jobs.errors import InvalidValue
 from jobs.models import Database, Storage
-from jobs.risks.table import read_accepted
+from jobs.risks.table import UNENCRYPTED
+from jobs.runtime.acceptance import read_accepted
 from jobs.services import NotFound
 from pgbr.crypto.age import parse_public_keys
 from pgbr.postgres.dump.flags import DumpFlags

@@ -1,7 +1,7 @@
 """The alerts that one detector of problems causes."""
 
-from jobs.health.pitr_detectors import server_problems
-from jobs.health.problems import Scope
+from dashboard.health.pitr_detectors import server_problems
+from dashboard.health.problems import Scope
 
 
 def alerts_of(detector):

@@ -16,8 +16,8 @@ from jobs import services
 from jobs.errors import Conflict
 from jobs.history.listing import find_job
 from jobs.history.rerun import Unconfirmed
-from jobs.requests import switch_over as switching
-from jobs.restore.undo_state import TargetJob
+from jobs.switch_over import operations as switching
+from jobs.target.undo_state import TargetJob
 from jobs.undo import operations
 from pgbr.util.text import iso_time
 

@@ -10,7 +10,7 @@ from dashboard.api.errors import require_confirmation
 from dashboard.api.requests import caller
 from dashboard.api.schemas import RequestBody
 from dashboard.resources.storages import STORAGES
-from jobs.health import declaration
+from jobs import lost_storages as declaration
 from jobs.models import Storage
 
 router = Router(tags=["Storages"])

@@ -28,17 +28,17 @@ from dashboard.api.restores import (
 )
 from dashboard.api.schemas import Job, RequestBody
 from dashboard.api_errors import ApiError
+from dashboard.health.detectors.pitr import status_with_problems
 from jobs import services
+from jobs.drill.recovery.enqueue import enqueue_pitr_drill
 from jobs.errors import Conflict, ServiceError
 from jobs.models import Database, PitrServer, RecoveryPoint
 from jobs.models.pitr import PointKind
 from jobs.pitr.base_backup import withdrawal
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
-from jobs.pitr.monitoring.problems import status_with_problems
 from jobs.pitr.moved_databases import dismiss_named
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.points.recovery_points import point_as_dict
-from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.recovery.latest import resolve_bound, resolve_time, store_held_wal
 from jobs.pitr.servers import find_server, require_superuser, server_for
 from jobs.pitr.setup import enable, grace, preflight

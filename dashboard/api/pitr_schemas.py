@@ -8,9 +8,9 @@ from pydantic import BaseModel, Field, create_model
 
 from dashboard.api.restores import Finding
 from dashboard.api.schemas import Id, RequestBody, Time
+from dashboard.health.detectors.pitr import Kind
 from dashboard.resources.base import AcceptUnencrypted, declaration, fields_of
 from dashboard.resources.pitr import PitrServerSettings
-from jobs.pitr.monitoring.problems import Kind
 from jobs.pitr.setup import options
 
 

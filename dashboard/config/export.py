@@ -20,7 +20,7 @@ from dashboard.config.toml_text import format_table, without_defaults
 from dashboard.resources.pitr import PITR
 from jobs.access.roles import team_of
 from jobs.catalog.storages import usable_storages
-from jobs.errors import UNENCRYPTED
+from jobs.risks.table import UNENCRYPTED
 from pgbr.invocation import command
 from pgbr.util.ssh.keys import is_generated
 

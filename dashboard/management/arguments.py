@@ -25,8 +25,8 @@ from jobs.catalog.latest import LATEST_PREFIX, choose_backup, newest_backup
 from jobs.history.feed.filters import id_prefix_range
 from jobs.history.listing import unstarted_jobs
 from jobs.models import BackupJob, Database, PitrServer, Storage
-from jobs.pitr.recovery.times import format_time, lacks_date, parse_bound, parse_time
 from jobs.services import NotFound, visible_to
+from jobs.times import format_time, lacks_date, parse_bound, parse_time
 from pgbr.invocation import command
 from pgbr.postgres.options import AUTO, Field
 from pgbr.text_files import decoded_stdin, normalize_text, read_text

@@ -186,8 +186,8 @@ class JobCommand(UserCommand):
 
         Exit with status 1 if the job failed or was cancelled, and 3 if it left damage that nobody accepted.
         """
+        from dashboard.health.problems import live_workers
         from dashboard.management.results import no_worker_message
-        from jobs.health.problems import live_workers
 
         if options["json"]:
             self.print_json(self.job_as_dict(view))
@@ -220,7 +220,7 @@ def format_details(view: JobView) -> str:
         if drill and (compared := describe_comparison(drill)):
             return f"\n  compared: {compared}"
     elif view.queue == RestoreJob.queue:
-        from jobs.requests.guide.replacement import move_of
+        from jobs.switch_over.replacement import move_of
 
         restore = RestoreJob.objects.filter(id=view.id).first()
         if restore and (move := move_of(restore, restore.user)):
@@ -231,7 +231,7 @@ def format_details(view: JobView) -> str:
 
 def _migration_lines(migration: MigrationJob) -> Iterator[tuple[str, str]]:
     from jobs.migrate.transfer import recorded_method
-    from jobs.requests.switch_over import obstacle
+    from jobs.switch_over.operations import obstacle
 
     if method := recorded_method(migration):
         yield "method", method

@@ -11,7 +11,6 @@ from django.contrib.auth.models import User
 
 from dashboard.management.text import format_time, printable
 from jobs.models import Database
-from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.pitr.servers import default_targets, name_on_server, repair_names
 from jobs.row_history.display import (
     Excerpt,
@@ -23,6 +22,7 @@ from jobs.row_history.display import (
 )
 from jobs.row_history.result import Entry
 from jobs.row_history.stored import StoredHistory
+from jobs.times import format_time as format_exact_time
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
 from pgbr.util.text import pluralize
@@ -92,7 +92,7 @@ def format_coverage(result: StoredHistory) -> Iterator[str]:
 
 def format_recovery(database: Database, point_id: str, user: User) -> Iterator[str]:
     """Yield the command that brings back the tables which were lost at a recovery point, with its cost."""
-    from jobs.requests.guide.going_back import recovery_before  # It would slow every command that waits.
+    from jobs.guide.going_back import recovery_before  # It would slow every command that waits.
 
     proposal = recovery_before(database, point_id, by=user)
     if proposal is None:

@@ -14,9 +14,9 @@ from django.core.management.base import OutputWrapper
 from django.db import connection
 from django.db.utils import InterfaceError, OperationalError
 
+from dashboard.health.problems import live_workers
 from dashboard.management.results import REPLAY_NOTICES, no_worker_message
 from dashboard.management.text import format_seconds, format_size, printable
-from jobs.health.problems import live_workers
 from jobs.history import listing
 from jobs.history.listing import JobView
 from jobs.runtime.progress_state import blocked_message, blocking_message, cancel_advice, displayed_share

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from dashboard.management.text import format_elapsed, format_seconds, format_size, format_time, printable
 from jobs.history.listing import JobView
 from jobs.models import PitrServer
-from jobs.models.history import Proof, Status
-from jobs.pitr.recovery.times import format_time as format_exact_time
+from jobs.models.history import DrillOutcome, Status
 from jobs.risks.found import FoundRisk
 from jobs.runtime.summaries import is_access_report
+from jobs.times import format_time as format_exact_time
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
 from pgbr.util.text import join_first
@@ -27,7 +27,7 @@ REPLAY_NOTICES = ("replay_notice", "key_check_notice")  # keys in a job's `repai
 MAX_WARNINGS = 20
 MAX_UNRELATED = 3
 # No entry for a failed drill: its job fails.
-DRILL_LABELS = {Proof.PROVEN.value: "passed", Proof.PARTLY.value: "passed with gaps"}
+DRILL_LABELS = {DrillOutcome.PASSED.value: "passed", DrillOutcome.WITH_GAPS.value: "passed with gaps"}
 
 
 def format_result(

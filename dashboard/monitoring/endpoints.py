@@ -13,17 +13,17 @@ from django.views.decorators.http import require_safe
 
 from dashboard.accounts.bearer import has_metrics_token
 from dashboard.events import hub
+from dashboard.health import problem_kinds
+from dashboard.health.detectors.lost import loss_problems
+from dashboard.health.detectors.schedules import destination_problems, schedule_problems
+from dashboard.health.pitr_detectors import servers_with_problems
+from dashboard.health.problems import Scope, is_usable, roles_without_worker, visible_storages
 from dashboard.monitoring import queries
 from jobs.access.roles import is_database_limited, sees_all_users, token_of
 from jobs.catalog.storages import optional_default_storage
-from jobs.health import problem_kinds
-from jobs.health.lost import loss_problems
-from jobs.health.pitr_detectors import servers_with_problems
-from jobs.health.problems import Scope, is_usable, roles_without_worker, visible_storages
 from jobs.models import Storage
 from pgbr.invocation import command
 from schedules.models import Schedule
-from schedules.problems import destination_problems, schedule_problems
 
 MAX_SENTENCES = 50  # The limit on sentences in "attention".
 PROBLEM_KEYS = {

@@ -25,13 +25,13 @@ from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from dashboard.health.detectors.storage_forecast import sas_expiry_of
+from dashboard.health.pitr_detectors import servers_with_problems
+from dashboard.health.problem_kinds import PITR_KINDS
+from dashboard.health.problems import Problem, Scope, find_problems, is_usable
 from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
 from jobs.catalog.directory_reports import reporting_workers, reports_of
 from jobs.catalog.disk_space import last_space
-from jobs.health.pitr_detectors import servers_with_problems
-from jobs.health.problem_kinds import PITR_KINDS
-from jobs.health.problems import Problem, Scope, find_problems, is_usable
-from jobs.health.storage_forecast import sas_expiry_of
 from jobs.kinds import ROW_HISTORY
 from jobs.models import (
     BackupJob,
@@ -43,13 +43,13 @@ from jobs.models import (
     UsageSample,
 )
 from jobs.models.activity import REQUEUE_EVENTS
-from jobs.models.history import HISTORY, Proof, Status
+from jobs.models.history import HISTORY, DrillOutcome, Status
 from jobs.models.queue import IN_QUEUE, UNCHECKED, QueueStatus
 from jobs.models.scope_queries import has_data, is_full, preferred_value
+from jobs.models.unfinished import UNFINISHED, unfinished_sql
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
 from jobs.pitr.windows import usable_bases, windows_of
-from jobs.risks.unfinished import UNFINISHED, unfinished_sql
 from pgbr.version import fingerprint
 from schedules.health import health_by_schedule, lagging_copies
 from schedules.locks.status import database_locks
@@ -128,7 +128,7 @@ def _database_metrics() -> Iterable[Metric]:
             database_last_success_duration_seconds=row.took.total_seconds() if row.took is not None else None,
             database_last_proven_timestamp_seconds=row.tested_at,
             database_last_proven_restore_seconds=row.restored_in,
-            database_disproven=Proof.FAILED in (row.proof, row.preferred_proof) if row.proof else None,
+            database_disproven=DrillOutcome.FAILED in (row.proof, row.preferred_proof) if row.proof else None,
             database_failing=Status.FAILED in (row.last, row.last_with_data),
         )
     return gauges
@@ -140,7 +140,7 @@ def _database_rows() -> QuerySet[Any, Any]:
     good = good_backups(of_this).order_by("-completed_at")
     run = finished_backups(of_this).order_by("-completed_at")
     drilled = drilled_backups(of_this).order_by("-completed_at")
-    passed = drilled.filter(proof=Proof.PROVEN)
+    passed = drilled.filter(proof=DrillOutcome.PASSED)
     return (
         Database.objects.order_by("name", "user_id")
         .annotate(full_at=Subquery(good.filter(is_full()).values("completed_at")[:1]))

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from django.conf import settings
 
+from dashboard.health.problems import WorkerState
 from jobs.catalog.storages import is_disabled
-from jobs.health.problems import WorkerState
 from jobs.models import Storage
 from jobs.models.storage import Origin
 from jobs.runtime.host_identity import home_name

@@ -31,11 +31,12 @@ from jobs.databases.conninfo import (
     tunnel_key_line,
     usable_conninfo,
 )
+from jobs.databases.lookup import find_database
 from jobs.databases.registration import check_connection
 from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.models import Database, Storage
 from jobs.pitr.setup.connection_changes import delete_database, save_database
-from jobs.services import find_database, find_storage
+from jobs.services import find_storage
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.user_input import read_connection
 from pgbr.postgres.client.errors import InvalidConninfo, PgToolsError

@@ -23,9 +23,10 @@ from dashboard.resources.base import (
 )
 from dashboard.resources.field_names import FIELDS
 from jobs.access.roles import Role, require_role, visible_to
+from jobs.databases.lookup import find_database
 from jobs.errors import Conflict, InvalidValue, NotFound, as_invalid_value
 from jobs.models import Database
-from jobs.services import find_database, find_storage
+from jobs.services import find_storage
 from pgbr.crypto.age import InvalidAgeKey
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump import options

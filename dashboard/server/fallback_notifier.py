@@ -12,7 +12,7 @@ import threading
 from django.conf import settings
 from django.db import Error, connection
 
-from jobs.health.problems import live_workers
+from dashboard.health.problems import live_workers
 from jobs.metadata.connections import is_outage
 from jobs.models.worker import UPKEEP
 from jobs.notifications import outbox

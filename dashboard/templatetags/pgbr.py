@@ -16,7 +16,7 @@ from jobs.access.audit import display_name
 from jobs.access.roles import owner_label, owner_phrase
 from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
 from jobs.models import BackupJob
-from jobs.restore.preflight.finding import Finding, LaterRows
+from jobs.runtime.finding import Finding, LaterRows
 from jobs.runtime.summaries import BEFORE_SCRIPT, UNCHECKED_PREFIX
 from pgbr import __version__
 from pgbr.invocation import public_command

@@ -19,14 +19,15 @@ from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.storages import find_default_storage, require_destination, usable_storages
 from jobs.catalog.usable_copies import lost_message
 from jobs.databases.admission_rules import dump_needs
-from jobs.errors import UNENCRYPTED, NotFound, ServiceError
+from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.queue.admission import need_columns
 from jobs.queue.history import record_event
-from jobs.risks.table import accepted_risks
+from jobs.risks.table import UNENCRYPTED
+from jobs.runtime.acceptance import accepted_risks
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.util.text import uuid_or_none
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from django.db.models import OuterRef, QuerySet, Subquery
 
 from jobs.catalog.usable_copies import has_survivor
@@ -42,3 +44,8 @@ def annotate_backups(databases: QuerySet[Database]) -> QuerySet[Database]:
         run_id=Subquery(run.values("id")),
         run_status=Subquery(run.values("status")),
     )
+
+
+def taken_at(backup: BackupJob) -> datetime:
+    """Return a time up to which the backup has every commit of its source."""
+    return backup.started_at or backup.created_at

@@ -22,7 +22,7 @@ from jobs.catalog import deletion
 from jobs.catalog.usable_copies import surviving_copies
 from jobs.errors import InvalidValue
 from jobs.models import BackupJob, QueuedJob
-from jobs.models.history import Proof, Status
+from jobs.models.history import DrillOutcome, Status
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
 
@@ -148,6 +148,6 @@ def _is_last_resort(backup: BackupJob) -> bool:
         rows = BackupJob.objects.filter(database_id=backup.database_id)
     kept = surviving_copies().filter(backup=OuterRef("pk"), delete_after=None, hidden=False)
     usable = rows.filter(is_full(), Exists(kept), status=Status.COMPLETED, trashed_at=None)
-    newer = usable.filter(completed_at__gt=backup.completed_at).exclude(proof=Proof.FAILED)
+    newer = usable.filter(completed_at__gt=backup.completed_at).exclude(proof=DrillOutcome.FAILED)
     newest = list(newer.order_by("-completed_at").values_list("id", flat=True)[:1])
     return not deletion.lock_backups(newer.filter(id__in=newest), wait=False)

@@ -21,9 +21,10 @@ from jobs.access.secrets import decrypt
 from jobs.databases import metadata_database
 from jobs.databases.admission_rules import update_queued_dumps
 from jobs.databases.conninfo import NEEDS_SSH_SERVER, parse_connection, set_connection, without_marker
-from jobs.errors import UNENCRYPTED, Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
+from jobs.errors import Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
 from jobs.models import Database, Storage
-from jobs.risks.table import accepted_risks
+from jobs.risks.table import UNENCRYPTED
+from jobs.runtime.acceptance import accepted_risks
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.tls import InvalidClientCertificate, validate_pem, without_private_keys
 from pgbr.postgres.client.connection.url import SSLMODES, parse_url

@@ -20,8 +20,8 @@ from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import Conflict, NotFound
 from jobs.models import Database, MigrationJob, RestoreJob
 from jobs.risks.found import FoundRisk
-from jobs.risks.table import accepted_risks
 from jobs.runtime import scratch
+from jobs.runtime.acceptance import accepted_risks
 from jobs.runtime.request_limits import CONNECT_SECONDS, inspection_limit
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command

@@ -1,1 +1,1 @@
-"""Drills: automatic restore tests that compare the result with the backup's fingerprint."""
+"""Drills: automatic restore tests that compare the result with the backup's fingerprint or the source."""

@@ -9,8 +9,8 @@ from functools import partial
 from jobs.catalog.artifact import BackupFile, VerifyingReader
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.restore.processor import mark_corrupt_on_error
-from jobs.restore.target_server import sessions
-from jobs.restore.text_formats import set_for_session
+from jobs.target import sessions
+from jobs.target.text_formats import set_for_session
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.fingerprint.restored_data import DataComparison, compare_data
 from pgbr.postgres.restore.flags import RestoreFlags

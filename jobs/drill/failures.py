@@ -18,7 +18,7 @@ from django.db.models.functions import Now
 from jobs.catalog import copies
 from jobs.catalog.artifact import BackupFileCorrupt, VerifyingReader, backup_files
 from jobs.models import BackupJob, RestoreJob
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from jobs.queue import finish
 from jobs.queue.job import Job
 from jobs.restore.apply import RestoreIncomplete
@@ -197,7 +197,7 @@ def record_backup_failure(job: Job, backup: BackupJob, control: JobControl) -> I
         raise
 
 
-def save_drill_result(job: Job, backup: BackupJob, proof: Proof, seconds: float | None = None) -> None:
+def save_drill_result(job: Job, backup: BackupJob, proof: DrillOutcome, seconds: float | None = None) -> None:
     """Save a drill's result on the job and the backup. `seconds` is the duration of the restore.
 
     Call this in a transaction that holds the job's claim.
@@ -208,7 +208,7 @@ def save_drill_result(job: Job, backup: BackupJob, proof: Proof, seconds: float 
 
 def _save_failure(job: Job, backup: BackupJob) -> None:
     with finish.lock_claim(job):
-        save_drill_result(job, backup, Proof.FAILED)
+        save_drill_result(job, backup, DrillOutcome.FAILED)
 
 
 def _good_copy_ids(backup: BackupJob, control: JobControl) -> set[UUID]:

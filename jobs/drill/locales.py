@@ -11,9 +11,9 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
-from jobs.restore.target_server import create
-from jobs.restore.target_server.create import DatabaseProperties
 from jobs.runtime.interface import JobFailed
+from jobs.target import create
+from jobs.target.create import DatabaseProperties
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.servers import locales

@@ -47,18 +47,18 @@ from jobs.drill.result import (
 )
 from jobs.drill.statements import adapt_statement, needs_adapting
 from jobs.models import BackupJob, RestoreJob
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import RestoreSource, open_source, prepare_restore, run_restore
 from jobs.restore.request import RestoreRequest, load_backup, load_database
-from jobs.restore.target_server import properties
-from jobs.restore.target_server.destination import Destination
-from jobs.restore.target_server.lock import lock_target
 from jobs.runtime import drill_server
 from jobs.runtime.control import JobControl
 from jobs.runtime.drill_server import DrillServer
 from jobs.runtime.interface import HandBack, Outcome, job_directory
+from jobs.target import properties
+from jobs.target.destination import Destination
+from jobs.target.lock import lock_target
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dumpfiles.archive.toc import major_of
@@ -251,7 +251,7 @@ def _restore_and_compare(
         with run_restore(job, replace(prepared, destination_spec=spec), directory) as outcome:
             log = log_comparison(outcome.columns["log"] or "", found.compared, found.data)
     result = _evaluate(source, needs, sandbox, loader, found, money_gap)
-    if result.proof is Proof.FAILED:
+    if result.proof is DrillOutcome.FAILED:
         raise DrillFailed(
             f"The restored database does not match the source. {result.format_reasons()}", log=log
         )

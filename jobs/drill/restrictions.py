@@ -19,9 +19,9 @@ from jobs.drill import extensions, locales, stand_ins
 from jobs.drill.extensions import NeededExtensions
 from jobs.drill.failures import DrillInconclusive
 from jobs.drill.locales import NeededLocales
-from jobs.restore.target_server.create import DatabaseProperties
 from jobs.runtime.drill_server import DrillServer
 from jobs.runtime.scratch import RESERVE_BYTES, free_bytes, limit_note
+from jobs.target.create import DatabaseProperties
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.server_errors import facts_of, quoted_names
 from pgbr.postgres.servers.locales import advice as locale_advice

@@ -19,10 +19,10 @@ from jobs.drill.failures import (
     may_lose_rows,
     missing_object,
 )
-from jobs.models.history import Proof
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.lock import TargetLock
+from jobs.models.history import DrillOutcome
 from jobs.runtime.control import JobControl
+from jobs.target import sessions
+from jobs.target.lock import TargetLock
 from pgbr.postgres import fingerprint
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump.flags import DumpFlags
@@ -61,7 +61,7 @@ TOO_MANY_OBJECTS = (
 class DrillResult:
     """A drill's result. `reasons` has one sentence for each failure or untested part."""
 
-    proof: Proof
+    proof: DrillOutcome
     reasons: list[str]
 
     def format_reasons(self) -> str:
@@ -118,7 +118,7 @@ def evaluate_drill(
         else:
             failures.append(str(one))
     if failures:
-        return DrillResult(Proof.FAILED, _as_sentences(failures))
+        return DrillResult(DrillOutcome.FAILED, _as_sentences(failures))
 
     untested = list(gaps)
     untested += _describe_missing_extensions(missing_extensions, advice or {})
@@ -130,8 +130,8 @@ def evaluate_drill(
     if data:
         untested += _describe_unread(data.unread)
     if untested:
-        return DrillResult(Proof.PARTLY, _as_sentences(untested))
-    return DrillResult(Proof.PROVEN, [])
+        return DrillResult(DrillOutcome.WITH_GAPS, _as_sentences(untested))
+    return DrillResult(DrillOutcome.PASSED, [])
 
 
 def _merge_differences(

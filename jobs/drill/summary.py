@@ -10,7 +10,7 @@ from jobs.drill.result import (
     FingerprintComparison,
 )
 from jobs.models import RestoreJob
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from jobs.runtime.summaries import warnings_of
 from pgbr.postgres.fingerprint import parse_fingerprint
 from pgbr.postgres.fingerprint.access import ACCESS_KINDS
@@ -26,7 +26,7 @@ def describe_comparison(drill: RestoreJob) -> str:
     A failed drill may not have reached the comparison. If it did, its error lists the differences.
     """
     skipped = any(one.startswith((NOT_COMPARED_PREFIX, LEGACY_NOT_COMPARED)) for one in warnings_of(drill))
-    if drill.proof not in (Proof.PROVEN, Proof.PARTLY) or skipped:
+    if drill.proof not in (DrillOutcome.PASSED, DrillOutcome.WITH_GAPS) or skipped:
         return ""
     _, sampled, amount = (drill.log or "").rpartition(SAMPLE_COMPARED)
     if drill.recovery and sampled:
@@ -43,7 +43,7 @@ def describe_comparison(drill: RestoreJob) -> str:
         result += ", and every restored row matches the backup file"
     else:
         compared = compared.replace("(row counts)", "(row counts only, not contents)")
-    gaps = "" if drill.proof == Proof.PROVEN else ", except for the gaps listed in the warnings"
+    gaps = "" if drill.proof == DrillOutcome.PASSED else ", except for the gaps listed in the warnings"
     return f"{compared.capitalize()}. {result}{gaps}."
 
 
@@ -52,6 +52,6 @@ def _infer_comparison(drill: RestoreJob) -> str:
     recorded = parse_fingerprint(drill.backup.manifest_dict.get("fingerprint")) if drill.backup else None
     if recorded is None:
         return ""
-    rows = recorded.rows if drill.proof == Proof.PROVEN else {}
+    rows = recorded.rows if drill.proof == DrillOutcome.PASSED else {}
     kinds = frozenset(recorded.kinds).difference(ACCESS_KINDS)
     return FingerprintComparison([], [], rows, recorded.level, kinds).describe()

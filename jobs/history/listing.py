@@ -23,9 +23,9 @@ from jobs.models.base import Queue
 from jobs.models.history import HISTORY, UNEXPIRED, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.storage import CopyState
+from jobs.models.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.queue.history import without_history
 from jobs.risks.found import FoundRisk
-from jobs.risks.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.runtime.summaries import JobSubject, format_problems, subject_of, warnings_of
 from pgbr.invocation import command
 from pgbr.storage.object_names import ENCRYPTED_SUFFIX
@@ -71,7 +71,7 @@ class JobView:
     alarm: Sequence[str] = ()
     failed_statements: int = 0
     found_risks: Sequence[FoundRisk] = ()
-    unfinished: bool = False  # See `jobs.risks.unfinished`.
+    unfinished: bool = False  # See `jobs.models.unfinished`.
     needs_attention: bool = False
     label: str = ""
     pinned: bool = False

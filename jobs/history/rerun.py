@@ -15,7 +15,7 @@ from jobs.catalog.expired_runs import refuse_expired
 from jobs.errors import ConfirmationRequired, Conflict, NotFound
 from jobs.models import HistoryRow, QueuedJob, WritingRow
 from jobs.models.history import HISTORY
-from jobs.risks.table import accepted_risks
+from jobs.runtime.acceptance import accepted_risks
 from pgbr.invocation import command
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 

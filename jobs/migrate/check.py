@@ -22,9 +22,9 @@ from jobs.migrate.same_database import is_source_database
 from jobs.migrate.writes import CHECK_SCAN_BYTES, Observer, activity_finding
 from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions
 from jobs.restore.inventories import migration_inventory
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import is_blocked
 from jobs.restore.token_limits import require_allowed_target, require_own_target
+from jobs.runtime.finding import Finding
 from jobs.runtime.lock_watch import WatchedServer, watch_locks
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
 from pgbr.postgres.dump.missing_rows import MissingRows

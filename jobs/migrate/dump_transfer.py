@@ -20,14 +20,14 @@ from jobs.databases.source import SourceDatabase, source_session
 from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.restore.prepare import PreflightResult, write_list_file
-from jobs.restore.target_server.destination import Destination
-from jobs.restore.target_server.session_defaults import format_options, with_options
-from jobs.restore.text_formats import DOLLARS, MONETARY
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets_for
 from jobs.runtime.progress_writer import LogTail
+from jobs.target.destination import Destination
+from jobs.target.session_defaults import format_options, with_options
+from jobs.target.text_formats import DOLLARS, MONETARY
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import CorruptArchive, PgToolsError, ToolFailed
 from pgbr.postgres.client.programs import binaries

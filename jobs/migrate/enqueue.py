@@ -23,7 +23,7 @@ from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.token_limits import require_allowed_target
-from jobs.risks.table import accepted_risks
+from jobs.runtime.acceptance import accepted_risks
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.options import NEEDS_NEW_WORKER

@@ -23,21 +23,21 @@ from jobs.queue.job import Job
 from jobs.restore.access_check.check import SourceAccess
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import find_database, parse_target
 from jobs.restore.resume import recover_committed, require_repeatable
-from jobs.restore.target_server.create import DatabaseProperties
-from jobs.restore.target_server.destination import DestinationSpec, save_history
-from jobs.restore.target_server.lock import TargetLock, lock_target
-from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl, Stopped
 from jobs.runtime.errors import as_job_failure
+from jobs.runtime.finding import Finding
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import WatchedServer, watch_locks
 from jobs.runtime.payload import missing_database_message, parse_uuid
 from jobs.runtime.progress_writer import report_progress
+from jobs.target.create import DatabaseProperties
+from jobs.target.destination import DestinationSpec, save_history
+from jobs.target.lock import TargetLock, lock_target
+from jobs.target.sequence_handover import SequenceHandover
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags, PgToolsError

@@ -14,9 +14,9 @@ import psycopg
 
 from jobs.migrate.dump_transfer import DumpPipe
 from jobs.migrate.parallel_plan import SourceTable, UseSinglePipe
-from jobs.restore.target_server.sessions import cancel_statement
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.interface import JobFailed
+from jobs.target.sessions import cancel_statement
 from pgbr.postgres.client.connection.deadline import disconnect_session
 from pgbr.postgres.client.connection.session import (
     Session,

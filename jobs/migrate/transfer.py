@@ -27,10 +27,10 @@ from jobs.migrate.stream import Stream
 from jobs.models import MigrationJob
 from jobs.restore.loader import ArchiveLoader, feed_stdin
 from jobs.restore.prepare import PreflightResult, write_list_file
-from jobs.restore.target_server.destination import Destination
-from jobs.restore.target_server.session_defaults import with_options
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from jobs.target.destination import Destination
+from jobs.target.session_defaults import with_options
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.client.programs.process import BoundedLog, ToolProcess, spawn

@@ -11,9 +11,9 @@ from typing import Literal, TypedDict
 from jobs.databases.source import source_session
 from jobs.metadata.sql import sanitize_text
 from jobs.migrate.source_state import Relation, SourceState, read_state
-from jobs.restore.preflight.finding import Finding
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
+from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import CONNECT_SECONDS
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.deadline import disconnect_session

@@ -46,7 +46,7 @@ class Database(Owned, Configurable):
         db_default=False,
         help_text="It only receives restores or migrations, so it needs no backups.",
     )
-    # See `jobs.requests.guide.replacement`. Switch over removes such an entry.
+    # See `jobs.switch_over.replacement`. Switch over removes such an entry.
     added_for_restore = models.BooleanField(default=False, db_default=False)
     storage = models.ForeignKey(
         "jobs.Storage",

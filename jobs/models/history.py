@@ -17,8 +17,8 @@ from django.utils import timezone
 from jobs.kinds import JobKind, find_kind
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
+from jobs.models.unfinished import is_unfinished, needs_attention
 from jobs.risks.found import FoundRisk
-from jobs.risks.unfinished import is_unfinished, needs_attention
 from pgbr.postgres.dump.scope import PHYSICAL, Scope, scope_of
 
 
@@ -37,11 +37,11 @@ BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
 UNEXPIRED = Q(expired_at=None)
 
 
-class Proof(models.TextChoices):
+class DrillOutcome(models.TextChoices):
     """The result of a drill, which restores a backup into a temporary server to test it."""
 
-    PROVEN = "proven", "Drill passed"
-    PARTLY = "partly", "Passed with gaps"  # The backup restores, but not all of it could be compared.
+    PASSED = "proven", "Drill passed"
+    WITH_GAPS = "partly", "Passed with gaps"  # The backup restores, but not all of it could be compared.
     FAILED = "failed", "Drill failed"
 
 
@@ -254,7 +254,7 @@ class BackupJob(HistoryRow):
     )
     alarm_seen_at = models.DateTimeField(null=True)
     # The result of the last conclusive drill.
-    proof = models.CharField("drill result", max_length=20, choices=Proof.choices, null=True)
+    proof = models.CharField("drill result", max_length=20, choices=DrillOutcome.choices, null=True)
     proof_at = models.DateTimeField(null=True)
     restore_seconds = models.FloatField(null=True, help_text="The restore time in the last drill.")
 
@@ -373,7 +373,7 @@ class RestoreJob(WritingRow):
     proof = models.CharField(
         "drill result",
         max_length=20,
-        choices=Proof.choices,
+        choices=DrillOutcome.choices,
         null=True,
         help_text="The drill result, if there is one.",
     )

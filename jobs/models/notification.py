@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Set
+from datetime import timedelta
 from uuid import UUID
 
 from django.conf import settings
@@ -173,3 +174,16 @@ class LastingTrouble(UuidModel):
 
     def __str__(self) -> str:
         return self.subject
+
+
+def notification_delay() -> timedelta:
+    """Return how long a problem must last before it is reported (3 minutes by default).
+
+    A longer gap than this between two checks restarts the wait.
+    """
+    return timedelta(seconds=2 * settings.STALE_SECONDS)
+
+
+def longest_delay() -> timedelta:
+    """Return how long a problem waits at most for a check that confirms it (9 minutes by default)."""
+    return 3 * notification_delay()

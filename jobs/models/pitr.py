@@ -10,7 +10,7 @@ from django.db import models
 from django.db.models.functions import Now
 
 from jobs.models.base import Configurable, Owned, one_of
-from jobs.models.history import BackupJob, Proof, database_link
+from jobs.models.history import BackupJob, DrillOutcome, database_link
 from jobs.models.storage import Storage
 from pgbr.postgres.versions import format_version, reported_version
 
@@ -118,10 +118,10 @@ class PitrServer(Owned, Configurable):
 
     # The last drill that ended.
     drill_id = models.UUIDField(null=True)
-    drill_result = models.CharField(max_length=20, choices=Proof.choices, null=True)
+    drill_result = models.CharField(max_length=20, choices=DrillOutcome.choices, null=True)
     drill_at = models.DateTimeField(null=True)
     drill_seconds = models.FloatField(null=True)
-    tested = models.JSONField(  # see jobs.pitr.recovery.drill_state
+    tested = models.JSONField(  # see jobs.pitr.drill_state
         default=dict, db_default={}, help_text="The state of the server that the last passed drill recovered."
     )
     rows_error = models.TextField(null=True, help_text="Why the last passed drill could not decode rows.")

@@ -20,13 +20,13 @@ from jobs.access.audit import payload_name
 from jobs.kinds import PITR_KEY, ROW_HISTORY, is_pitr
 from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
 from jobs.models.base import Queue
-from jobs.models.history import HISTORY, PREVIEW, REPAIR, Proof, Status
+from jobs.models.history import HISTORY, PREVIEW, REPAIR, DrillOutcome, Status
 from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
+from jobs.models.unfinished import UNFINISHED
 from jobs.notifications.event_routing import Event, active_targets, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
-from jobs.risks.unfinished import UNFINISHED
 from jobs.runtime.progress_state import cancel_advice
 from jobs.runtime.summaries import format_problems, shorten_error, subject_of, warnings_of
 from pgbr.util.text import valid_uuids
@@ -142,7 +142,7 @@ def _caveat(facts: dict[str, Any]) -> str:
         return f" with {format_problems(facts['failed_statements'], 0)}"
     if facts["unfinished"]:
         return ", but is unfinished"
-    return " with gaps" if facts["proof"] == Proof.PARTLY else ""
+    return " with gaps" if facts["proof"] == DrillOutcome.WITH_GAPS else ""
 
 
 def _describe_job(job: Any) -> str:

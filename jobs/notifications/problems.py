@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from uuid import UUID, uuid5
 
 from django.conf import settings
 from django.utils.module_loading import import_string
 
 from jobs.models import LastingTrouble, Notification, NotificationTarget
-from jobs.models.notification import EventKind
+from jobs.models.notification import EventKind, longest_delay, notification_delay
 from jobs.notifications.event_routing import REMINDER_INTERVAL, Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
@@ -97,19 +97,6 @@ def _confirmed_events(seen: Sequence[tuple[Alert, LastingTrouble]], now: datetim
             cause = EventKind.NO_WORKER if no_worker and problem.kind == EventKind.OVERDUE else None
             events.append(_problem_event(problem, row, now, cause))
     return events
-
-
-def notification_delay() -> timedelta:
-    """Return how long a problem must last before it is reported (3 minutes by default).
-
-    A longer gap than this between two checks restarts the wait.
-    """
-    return timedelta(seconds=2 * settings.STALE_SECONDS)
-
-
-def longest_delay() -> timedelta:
-    """Return how long a problem waits at most for a check that confirms it (9 minutes by default)."""
-    return 3 * notification_delay()
 
 
 def _is_confirmed(problem: Alert, row: LastingTrouble, now: datetime) -> bool:

@@ -17,7 +17,7 @@ from jobs.models import BackupJob, Database
 from jobs.models.history import BASE_BACKUPS
 from jobs.models.pitr import PitrServer
 from jobs.pitr.servers import databases_on, free_name, require_superuser, server_for
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from pgbr.invocation import command
 from pgbr.util.text import format_names
 

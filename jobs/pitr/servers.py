@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import datetime
 
 from django.contrib.auth.models import User
@@ -18,8 +18,7 @@ from jobs.access.roles import refusal_message
 from jobs.databases.conninfo import conninfo_for, server_facts, usable_conninfo
 from jobs.errors import Forbidden, NotFound
 from jobs.metadata.sql import sanitize_text
-from jobs.models import Database, QueuedJob
-from jobs.models.pitr import PitrServer
+from jobs.models import Database, PitrServer, QueuedJob
 from jobs.models.queue import IN_QUEUE
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -242,3 +241,10 @@ def _is_on_primary(server: PitrServer, database: Database) -> bool:
 def unfinished_jobs(server: PitrServer) -> QuerySet[QueuedJob]:
     """Return the server's base backups, recoveries and drills that are queued or running."""
     return QueuedJob.objects.filter(status__in=IN_QUEUE, payload__pitr_server_id=str(server.pk))
+
+
+def server_of(database: Database, servers: Collection[PitrServer]) -> PitrServer | None:
+    """Return the server at the database's address. The system identifier would also match a clone."""
+    addresses = addresses_of(database) if servers else set()
+    own = (one for one in servers if one.database_id == database.pk or addresses & known_addresses(one))
+    return next(own, None)

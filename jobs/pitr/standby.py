@@ -13,7 +13,7 @@ from typing import NamedTuple
 from jobs.models.pitr import PitrServer
 from jobs.pitr.source.source_facts import SourceFacts
 from jobs.pitr.wal.wal_files import live_files, segment_bytes_of
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_utc
 

@@ -25,14 +25,14 @@ OVERRIDE_ADVICE = (
 
 @dataclass(frozen=True)
 class Flaw:
-    """The reason why an incremental is unsafe, as a clause. `is_proven` means that a drill has seen it."""
+    """The reason why an incremental is unsafe, as a clause. `is_confirmed` means that a drill has seen it."""
 
     reason: str
-    is_proven: bool = False
+    is_confirmed: bool = False
 
     @property
     def is_overridden(self) -> bool:
-        return settings.ALLOW_UNSAFE_INCREMENTALS and not self.is_proven
+        return settings.ALLOW_UNSAFE_INCREMENTALS and not self.is_confirmed
 
     @property
     def warning(self) -> str:
@@ -40,7 +40,7 @@ class Flaw:
         return f"{OVERRIDE} is set, so this job uses an unsafe incremental base backup: {self.reason}."
 
 
-FOUND_WRONG = Flaw("a drill found that its chain differs from a replay of the WAL", is_proven=True)
+FOUND_WRONG = Flaw("a drill found that its chain differs from a replay of the WAL", is_confirmed=True)
 UNKNOWN_VERSION = Flaw("its chain does not record the PostgreSQL version, which may be one that loses rows")
 # A promoted standby may summarize a truncation that it received but never replayed.
 NEW_TIMELINE = Flaw("its chain crosses a promotion, after which PostgreSQL can omit changed pages")

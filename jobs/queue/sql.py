@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from jobs.models.queue import UNCHECKED
-from jobs.risks.unfinished import unfinished_sql
+from jobs.models.unfinished import unfinished_sql
 
 HISTORY_TABLES = {"backup": "backup_jobs", "restore": "restore_jobs", "migration": "migration_jobs"}
 UUID_PATTERN = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"

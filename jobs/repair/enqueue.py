@@ -39,18 +39,17 @@ from jobs.repair.orders.source import OldState, Period, Source, Transactions
 from jobs.repair.previews import stored
 from jobs.repair.sources.from_transaction.changes import require_recoverable
 from jobs.repair.sources.from_transaction.target import require_streamed_target
-from jobs.restore.acceptance import require_checks
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import blocking_findings, is_blocked
 from jobs.restore.preflight.target_state import check_server
+from jobs.restore.protection import protection_reason
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
-from jobs.restore.tables import queries
-from jobs.restore.target_server.protection import protection_reason
-from jobs.risks.table import accepted_risks
+from jobs.runtime.acceptance import accepted_risks, require_checks
 from jobs.runtime.errors import masked_reason
+from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
+from jobs.target.tables import queries
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction

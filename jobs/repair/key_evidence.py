@@ -27,12 +27,12 @@ from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period, State
 from jobs.repair.selections.selection import RepairSelection
 from jobs.repair.sources.source_reader import SourceReader, recover_states
-from jobs.restore.tables import queries, sequences
-from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.queries import Table
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
+from jobs.target.lock import TargetLock
+from jobs.target.tables import queries, sequences
+from jobs.target.tables.journal import SequencePosition
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import name_pattern

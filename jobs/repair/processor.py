@@ -38,15 +38,15 @@ from jobs.repair.sources.from_transaction.later_wal import LaterWal
 from jobs.repair.sources.from_transaction.nearby.listing import NearbyReader
 from jobs.repair.sources.source_reader import Origin, SourceReader, recover_states
 from jobs.restore.apply import note_target_unchanged
-from jobs.restore.preflight.finding import record_risks
 from jobs.restore.preflight.run import blocking_findings
-from jobs.restore.target_server.destination import save_history
-from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
+from jobs.runtime.finding import record_risks
 from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import watch_locks
 from jobs.runtime.risk_log import RiskLog
+from jobs.target.destination import save_history
+from jobs.target.lock import TargetLock, lock_target
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo

@@ -20,7 +20,7 @@ from jobs.restore.enqueue import RestoreOrder
 from jobs.restore.preflight.run import is_blocked, sort_by_severity
 from jobs.restore.sequence_check import NOTHING_TO_ADVANCE
 from jobs.risks.found import FoundRisk
-from jobs.risks.table import read_accepted
+from jobs.runtime.acceptance import read_accepted
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 from pgbr.util.text import format_bytes, pluralize
 

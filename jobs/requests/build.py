@@ -11,6 +11,7 @@ from django.db.models import Q
 
 from jobs.access.audit import object_type_of
 from jobs.databases.conninfo import conninfo_for
+from jobs.databases.lookup import find_database
 from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname
 from jobs.models import ActivityEvent, BackupJob, Database, PitrServer, Upload
@@ -18,8 +19,7 @@ from jobs.pitr.older_servers import find_target
 from jobs.pitr.recovery.enqueue import RecoveryOrder, default_target_name
 from jobs.pitr.recovery.latest import Moment
 from jobs.restore.enqueue import RestoreOrder
-from jobs.restore.target_server.names import name_problem
-from jobs.services import find_database
+from jobs.target.names import name_problem
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import mode_problems

@@ -15,7 +15,6 @@ from jobs.models.history import PREVIEW, REPAIR
 from jobs.pitr import transactions
 from jobs.pitr.older_servers import find_target
 from jobs.pitr.recovery.latest import Moment
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import require_superuser
 from jobs.pitr.transactions import TransactionId
 from jobs.repair.checks import rules, selection_check
@@ -30,7 +29,8 @@ from jobs.repair.previews import stored
 from jobs.repair.selections.selection import FLAGS, SELECTION, Condition, RepairSelection, parse_where
 from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup
-from jobs.restore.target_server.names import MAX_NAME_BYTES
+from jobs.target.names import MAX_NAME_BYTES
+from jobs.times import format_time
 from pgbr.postgres.dumpfiles.patterns import pattern_problem
 from pgbr.postgres.options import MAX_LIST_ITEMS, MAX_TEXT_CHARS
 from pgbr.postgres.restore.flags import RestoreFlags

@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager, suppress
 import psycopg
 from psycopg import sql
 
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.control import JobControl
+from jobs.target import sessions
+from jobs.target.lock import TargetLock
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 

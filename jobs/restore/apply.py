@@ -21,9 +21,14 @@ from jobs.restore.last_check import decide_swap
 from jobs.restore.loader import ArchiveLoader, LoadFailed
 from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
-from jobs.restore.steps_left import StepLeft, record_steps_left
-from jobs.restore.target_server import session_defaults, settings
-from jobs.restore.target_server.destination import (
+from jobs.runtime.control import JobControl, Stop, Stopped
+from jobs.runtime.errors import as_job_failure, first_line
+from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
+from jobs.runtime.risk_log import RiskStop
+from jobs.runtime.steps_left import StepLeft, record_steps_left
+from jobs.runtime.summaries import warnings_of
+from jobs.target import session_defaults, settings
+from jobs.target.destination import (
     Destination,
     DestinationSpec,
     LoadFunction,
@@ -35,15 +40,10 @@ from jobs.restore.target_server.destination import (
     was_swapped,
     was_target_replaced,
 )
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.schemas import create_schemas
-from jobs.restore.target_server.sequence_handover import SequenceHandover
-from jobs.restore.target_server.verification import missing_relations
-from jobs.runtime.control import JobControl, Stop, Stopped
-from jobs.runtime.errors import as_job_failure, first_line
-from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
-from jobs.runtime.risk_log import RiskStop
-from jobs.runtime.summaries import warnings_of
+from jobs.target.lock import TargetLock
+from jobs.target.schemas import create_schemas
+from jobs.target.sequence_handover import SequenceHandover
+from jobs.target.verification import missing_relations
 from pgbr.postgres.client.server_errors import ErrorFacts, exception_chain, facts_of
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 from pgbr.postgres.restore.hints import Attempt, with_restore_hint

@@ -41,7 +41,6 @@ from jobs.restore.enqueue import RestoreOrder, require_dump, require_visible
 from jobs.restore.inventories import backup_file_inventory, restored_part
 from jobs.restore.later_rows_check import check_later_rows
 from jobs.restore.ownership_check import OwnershipCheck
-from jobs.restore.preflight.finding import Finding, LevelName
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
 from jobs.restore.preflight.run import blocking_findings, is_blocked, sort_by_severity
 from jobs.restore.preflight.schemas import discount_schemas
@@ -49,12 +48,13 @@ from jobs.restore.preflight.superuser import check_script
 from jobs.restore.prepare import PreflightResult, RestoreSpec, run_preflight
 from jobs.restore.processor import restore_spec
 from jobs.restore.sequence_check import check_sequences, source_positions
-from jobs.restore.target_server import maintenance, sessions
-from jobs.restore.target_server.names import MAX_NAME_BYTES
 from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.runtime.errors import masked_reason
+from jobs.runtime.finding import Finding, LevelName
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.request_limits import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, work_directory
+from jobs.target import maintenance, sessions
+from jobs.target.names import MAX_NAME_BYTES
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.deadline import SessionDeadline
 from pgbr.postgres.client.connection.session import Session

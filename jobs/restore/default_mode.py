@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import RowProbe
+from jobs.runtime.finding import Finding
 from pgbr.postgres.dump import scope
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import Inventory, qualified_name

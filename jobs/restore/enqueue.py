@@ -25,12 +25,11 @@ from jobs.models.history import Status
 from jobs.models.storage import CopyState
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.restore.acceptance import require_checks
 from jobs.restore.held import find_holder
-from jobs.restore.target_server import names
-from jobs.restore.target_server.protection import protected_by_address
+from jobs.restore.protection import protected_by_address
 from jobs.restore.token_limits import require_allowed_target
-from jobs.risks.table import accepted_risks
+from jobs.runtime.acceptance import accepted_risks, require_checks
+from jobs.target import names
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags

@@ -12,9 +12,9 @@ from typing import Any
 
 from jobs.models import RestoreJob
 from jobs.models.history import HOLD_HOURS
-from jobs.restore.target_server import private, sessions
-from jobs.restore.target_server.destination import DestinationSpec, drop_leftovers
-from jobs.restore.target_server.lock import TargetLock
+from jobs.target import private, sessions
+from jobs.target.destination import DestinationSpec, drop_leftovers
+from jobs.target.lock import TargetLock
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import backend_pid
 from pgbr.postgres.database_settings import printable, read_settings

@@ -20,25 +20,25 @@ from jobs.restore.extensions.timescaledb import start_workers
 from jobs.restore.held import Held, close_database, find_holder, release
 from jobs.restore.last_check import decide_swap
 from jobs.restore.loss_report import LossReport
-from jobs.restore.preflight.finding import record_risks
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.preflight.target_state import check_database, check_server
+from jobs.restore.protection import protection_reason
 from jobs.restore.request import RestoreRequest
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
-from jobs.restore.steps_left import record_steps_left
 from jobs.restore.suspect_backup import check_suspect_backup
-from jobs.restore.target_server import create, private
-from jobs.restore.target_server.destination import DestinationSpec, SwapOutcomeUnknown, promote, save_history
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.protection import protection_reason
-from jobs.restore.target_server.sequence_handover import SequenceHandover
-from jobs.restore.target_server.settings import apply_settings
-from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.risks.table import Effect
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import first_line
+from jobs.runtime.finding import record_risks
 from jobs.runtime.interface import JobFailed, Outcome
+from jobs.runtime.steps_left import record_steps_left
 from jobs.runtime.summaries import warnings_of
+from jobs.target import create, private
+from jobs.target.destination import DestinationSpec, SwapOutcomeUnknown, promote, save_history
+from jobs.target.lock import TargetLock
+from jobs.target.sequence_handover import SequenceHandover
+from jobs.target.settings import apply_settings
+from jobs.target.settings_plan import SettingsPlan
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.database_settings import read_settings
 from pgbr.postgres.introspect.target import inspect_target

@@ -10,10 +10,10 @@ from jobs.restore.preflight.live_state import (
     missing_rows_risks,
     replication_risks,
 )
-from jobs.restore.target_server.destination import DestinationSpec
-from jobs.restore.target_server.lock import TargetLock
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
+from jobs.target.destination import DestinationSpec
+from jobs.target.lock import TargetLock
 from pgbr.postgres.client.errors import ConnectionFailed
 from pgbr.postgres.introspect.target import inspect_target
 from pgbr.util.text import join_names

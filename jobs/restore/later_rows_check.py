@@ -15,7 +15,6 @@ import psycopg
 from jobs.catalog.artifact import BackupFile, VerifyingReader
 from jobs.errors import ServiceError
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.preflight.finding import LaterRows
 from jobs.restore.prepare import PreflightResult
 from jobs.restore.staging import stage_backup_file
 from jobs.restore.tables.in_place_restore import create_staging_table, load_rows, script_source
@@ -28,12 +27,13 @@ from jobs.restore.tables.later_rows import (
 )
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.plan import TablePlan
-from jobs.restore.tables.transaction import Transaction
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.control import JobControl
+from jobs.runtime.finding import LaterRows
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.request_limits import CONNECT_SECONDS, time_limit, work_directory
+from jobs.target import sessions
+from jobs.target.lock import TargetLock
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.archive import limits

@@ -15,13 +15,13 @@ import psycopg
 from jobs.restore.owners import Owners
 from jobs.restore.plan import RestorePlan
 from jobs.restore.privileges import PrivilegeSteps
-from jobs.restore.target_server import session_defaults, sessions
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.superuser import find_skips, needs_probing, script_skips
-from jobs.restore.text_formats import set_for_session
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.progress_writer import ByteMeter, LogTail
+from jobs.target import session_defaults, sessions
+from jobs.target.lock import TargetLock
+from jobs.target.superuser import find_skips, needs_probing, script_skips
+from jobs.target.text_formats import set_for_session
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.settings import RESET_FOR_SCRIPT
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed

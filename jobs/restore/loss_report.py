@@ -12,10 +12,10 @@ import psycopg
 from jobs.models.history import WritingRow
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.losses import Losses, loss_warnings
-from jobs.restore.target_server.destination import Destination, LoadFunction
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import Outcome
+from jobs.target.destination import Destination, LoadFunction
+from jobs.target.lock import TargetLock
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

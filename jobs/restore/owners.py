@@ -8,8 +8,8 @@ from collections.abc import Callable, Set
 
 import psycopg
 
-from jobs.restore.steps_left import StepLeft
 from jobs.runtime.errors import first_line
+from jobs.runtime.steps_left import StepLeft
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import PYTHON_CODECS, Entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.prepare import RestoreSpec
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.inventory import Inventory

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from jobs.restore.extensions.steps import ExtensionSteps
-from jobs.restore.text_formats import TextFormats
 from jobs.restore.tuning import Tuning, tune_for
+from jobs.target.text_formats import TextFormats
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.parallel import order_dependence, tables_unsafe_in_parallel

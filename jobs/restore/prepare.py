@@ -19,7 +19,6 @@ from jobs.restore.preflight.children import check_children
 from jobs.restore.preflight.column_versions import plan_column_versions
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.extensions import plan_extensions
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked, record_risks
 from jobs.restore.preflight.live_state import (
     excluded_tables,
     missing_rows_risks,
@@ -39,25 +38,26 @@ from jobs.restore.preflight.run import (
 )
 from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
+from jobs.restore.protection import protection_reason
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
-from jobs.restore.steps_left import StepLeft, note_unchecked
 from jobs.restore.suspect_backup import check_suspect_backup
-from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
-from jobs.restore.tables.triggers import check_repack
-from jobs.restore.target_server.create import DatabaseProperties
-from jobs.restore.target_server.lock import TargetLock, find_database_oid
-from jobs.restore.target_server.properties import source_properties
-from jobs.restore.target_server.protection import protection_reason
-from jobs.restore.target_server.role_creation import create_roles
-from jobs.restore.target_server.settings_plan import SettingsPlan, plan_settings
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
+from jobs.runtime.finding import Finding, Forecast, Shortfall, Unchecked, record_risks
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets, toolsets_for
 from jobs.runtime.risk_log import RiskLog
 from jobs.runtime.scratch import RESERVE_BYTES, free_bytes
+from jobs.runtime.steps_left import StepLeft, note_unchecked
+from jobs.target.create import DatabaseProperties
+from jobs.target.lock import TargetLock, find_database_oid
+from jobs.target.properties import source_properties
+from jobs.target.role_creation import create_roles
+from jobs.target.settings_plan import SettingsPlan, plan_settings
+from jobs.target.tables.exclusions import check_lost_exclusions
+from jobs.target.tables.triggers import check_repack
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags, NoClientTools

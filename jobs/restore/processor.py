@@ -22,29 +22,29 @@ from jobs.restore.access_check.risks import GAINED, LOST
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.held_swap import swap_held
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.live_state import REPLICATION_STOPS, ROWS_MISSING
 from jobs.restore.preflight.run import check_backup
 from jobs.restore.prepare import RestoreSpec, is_source_server, prepare_target, run_locked_preflight
+from jobs.restore.replaced_locale import replacement_properties, text_fits
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.role_sources import globals_reader, script_reader
 from jobs.restore.staging import is_out_of_space, link_backup_file, stage_backup_file, verify_during
-from jobs.restore.steps_left import record_steps_left
 from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
-from jobs.restore.target_server import properties
-from jobs.restore.target_server.create import DatabaseProperties, properties_of
-from jobs.restore.target_server.destination import Destination, DestinationSpec, LoadFunction
-from jobs.restore.target_server.lock import TargetLock, lock_target
-from jobs.restore.target_server.replaced_locale import replacement_properties, text_fits
-from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
+from jobs.runtime.finding import Finding
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import watch_locks
 from jobs.runtime.progress_writer import report_progress
+from jobs.runtime.steps_left import record_steps_left
 from jobs.runtime.summaries import warnings_of
+from jobs.target import properties
+from jobs.target.create import DatabaseProperties, properties_of
+from jobs.target.destination import Destination, DestinationSpec, LoadFunction
+from jobs.target.lock import TargetLock, lock_target
+from jobs.target.sequence_handover import SequenceHandover
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dump.scope import scope_of

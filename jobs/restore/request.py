@@ -12,10 +12,10 @@ from jobs.catalog.artifact import BackupFile
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Storage, Upload
 from jobs.queue.job import Job, current_owner
-from jobs.restore.target_server import names
-from jobs.restore.target_server.create import DatabaseProperties
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.payload import missing_database_message, parse_uuid
+from jobs.target import names
+from jobs.target.create import DatabaseProperties
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError

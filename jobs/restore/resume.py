@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from jobs.models.history import WritingRow
 from jobs.restore.prepare import PreflightResult
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.settings import apply_settings
-from jobs.restore.target_server.verification import missing_relations
 from jobs.runtime.interface import FailedAtTarget, Outcome
+from jobs.target.lock import TargetLock
+from jobs.target.settings import apply_settings
+from jobs.target.verification import missing_relations
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.scope import restore_scope

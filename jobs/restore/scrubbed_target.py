@@ -10,9 +10,9 @@ from uuid import UUID
 
 from jobs.databases.metadata_database import QueryRunner
 from jobs.models import BackupJob, Database
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.target_server.protection import GuardedDatabase, find_by_address, find_target, load_guarded
+from jobs.restore.protection import GuardedDatabase, find_by_address, find_target, load_guarded
 from jobs.risks.found import FoundRisk
+from jobs.runtime.finding import Finding
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session

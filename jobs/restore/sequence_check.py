@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.tables.sequences import positions_in
-from jobs.restore.target_server.sequences import Sequences, compare_sequences, read_sequences
 from jobs.risks.found import FoundRisk
+from jobs.runtime.finding import Finding
+from jobs.target.sequences import Sequences, compare_sequences, read_sequences
+from jobs.target.tables.sequences import positions_in
 from pgbr.postgres.client.connection.session import Session, read_rows
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.dumpfiles.archive.contents import Contents

@@ -8,10 +8,10 @@ from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.lost_rows import Loss, losses_in, open_losses
 from jobs.catalog.open_alerts import OpenAlerts, same_database
 from jobs.models import BackupJob
-from jobs.models.history import BASE_BACKUPS, Proof
+from jobs.models.history import BASE_BACKUPS, DrillOutcome
 from jobs.models.scope_queries import is_full
-from jobs.restore.preflight.finding import Finding
 from jobs.risks.found import FoundRisk
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.inventory import archive_inventory, qualified_name
@@ -31,7 +31,7 @@ def check_suspect_backup(backup: BackupJob, toc: Toc | None, flags: RestoreFlags
         findings.append(Finding.of_risk(_lost_rows(lacking, _better_backup(backup, losses))))
     elif warning := _alert_warning(backup):
         findings.append(warning)
-    if backup.proof == Proof.FAILED:
+    if backup.proof == DrillOutcome.FAILED:
         when = f" on {format_utc(backup.proof_at)}" if backup.proof_at else ""
         title = f"This backup failed its restore drill{when}"
         detail = "The restore may fail, or its result may differ from the database that was backed up."
@@ -82,7 +82,7 @@ def _better_backup(backup: BackupJob, losses: Sequence[Loss]) -> str:
     """Return a sentence that names the newest backup with the same contents and neither flaw."""
     rows = good_backups(BackupJob.objects.filter(same_database(backup), ~BASE_BACKUPS))
     rows = rows.filter(is_full()) | rows.filter(flags=backup.flags)
-    for other in rows.exclude(proof=Proof.FAILED).defer("log").order_by("-completed_at").iterator(20):
+    for other in rows.exclude(proof=DrillOutcome.FAILED).defer("log").order_by("-completed_at").iterator(20):
         if not losses_in(other, losses):
             taken = format_utc(other.started_at or other.created_at)
             return f"The newest good backup is {other.id}, taken {taken}."

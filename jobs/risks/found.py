@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from jobs.errors import Conflict
 from jobs.risks.table import RISKS, Effect
 
 
@@ -56,11 +55,3 @@ class FoundRisk:
     @property
     def _remedy(self) -> str:
         return self.remedy or RISKS[self.name].remedy
-
-
-class RisksNotAccepted(Conflict):
-    """An Undo or Redo has changed nothing, because some of its `risks` stop it."""
-
-    def __init__(self, risks: list[FoundRisk]) -> None:
-        super().__init__(" ".join([*(risk.text for risk in risks if risk.stops), "Nothing was changed."]))
-        self.risks = risks

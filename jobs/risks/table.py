@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
 
-from jobs.errors import UNENCRYPTED, InvalidValue
-
+UNENCRYPTED = "unencrypted"  # the risk that `jobs.errors.EncryptionWouldEnd` reports
 ACCEPT_HELP = "Go ahead although the job has this risk. A job that stops names its risks."
 KEEP_ACCESS = (
     "A repair keeps the current privileges and policies, and so does a table restore without `--clean`. If "
@@ -279,17 +276,3 @@ _ROWS = (
     ),
 )
 RISKS = {risk.name: risk for risk in _ROWS}
-
-
-def read_accepted(names: Iterable[str]) -> list[str]:
-    """Return the names of the risks that a user accepts, sorted. Raise `InvalidValue` for an unknown one."""
-    accepted = sorted(set(names))
-    if not RISKS.keys() >= set(accepted):
-        raise InvalidValue("accept", f"`--accept` takes the name of a risk: {', '.join(sorted(RISKS))}.")
-    return accepted
-
-
-def accepted_risks(names: Iterable[str]) -> dict[str, Any]:
-    """Return the entry for a payload and the audit log, if any. Raise `InvalidValue` for an unknown name."""
-    accepted = read_accepted(names)
-    return {"accept": accepted} if accepted else {}

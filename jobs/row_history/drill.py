@@ -8,7 +8,7 @@ from pathlib import Path
 
 from psycopg import postgres
 
-from jobs.pitr.recovery.drill_processor import PitrDrillProcessor
+from jobs.drill.recovery.processor import PitrDrillProcessor
 from jobs.pitr.recovery.reading import APPLICATION_NAME
 from jobs.pitr.recovery.replay import Progress, as_recovery_failure
 from jobs.pitr.recovery.target import Route, plan_route

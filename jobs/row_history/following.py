@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from jobs.repair.decoding.catalog import Table
 from jobs.repair.decoding.decoder import Decoder
-from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history.layouts import Layout, layout_of
 from jobs.row_history.query import HistoryQuery
+from jobs.target.names import is_temporary_name
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import catalog_pages
 from pgbr.postgres.wal.control_records import Ending
@@ -68,7 +68,7 @@ class Follower:
     of the `layouts` or `catalogs`, or else is a TOAST table.
 
     `copies` are the files that another table is filling, before it swaps them with this one's. While the
-    database `is_private`, a restore or a refresh prepares it under a temporary name. `unproven` are the
+    database `is_private`, a restore or a refresh prepares it under a temporary name. `unconfirmed` are the
     relations that may have been unlogged or in an unknown file all along.
     """
 
@@ -99,7 +99,7 @@ class Follower:
         self.layouts: dict[int, Layout] = {}
         self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
         self.copies: set[int] = set()
-        self.unproven: set[int] = set()
+        self.unconfirmed: set[int] = set()
         self.doubtful_files: set[int] = set()  # those for which `is_attached` depends on the transaction
         self.own_xids: set[int] = set()
         self._owners: dict[int, int] = {}
@@ -135,7 +135,7 @@ class Follower:
         self.copies.update(self._key(file) for file, swap_lsn in self._swaps.items() if swap_lsn > lsn)
 
     def saw_write(self, file: int) -> None:
-        self.unproven.discard(self._owners[file])
+        self.unconfirmed.discard(self._owners[file])
         self.empty.discard(self._owners[file])
 
     def is_attached(self, file: int, xid: int) -> bool:
@@ -188,7 +188,7 @@ class Follower:
         for key, oid in list(self._owners.items()):
             relation, (_, file) = self._relations[oid], split_file_key(key)
             if relation.defined_by in xids:  # It has had its live file since then.
-                self.unproven.discard(oid)
+                self.unconfirmed.discard(oid)
             self._add_file(oid, file)
 
     def _add_known_files(self, recorded: KnownTables) -> None:
@@ -205,7 +205,7 @@ class Follower:
             for file in (first, *files):
                 self._add_file(oid, file)
             if files[-2:] != [first, relation.file] or (then and not then.is_logged):
-                self.unproven.add(oid)
+                self.unconfirmed.add(oid)
 
     def _add_file(self, oid: int, file: int) -> None:
         if file:

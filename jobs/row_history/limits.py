@@ -13,13 +13,13 @@ from django.db.models import QuerySet
 from jobs.errors import InvalidValue
 from jobs.models.pitr import PitrServer, PointKind, RecoveryPoint
 from jobs.pitr.points.own_points import user_points
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.search import Query
 from jobs.repair.decoding.catalog import Catalog, Table
 from jobs.row_history.matches import MAX_BYTES, MAX_TRANSACTIONS, MAX_VALUE_BYTES
 from jobs.row_history.period import Period, Stretch
 from jobs.row_history.query import MAX_LIMIT
 from jobs.row_history.result import Entry, Gap
+from jobs.times import format_time
 from pgbr.util.text import format_limit, format_names
 
 MAX_POINTS = 1000

@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from jobs.errors import InvalidValue, ServiceError
 from jobs.models.pitr import PitrServer, WalFile
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.windows import Chain, RecoveryPlan, chains_of, describe_windows, merged_windows, plan_chain
 from jobs.row_history.query import HistoryQuery
 from jobs.row_history.result import Gap
+from jobs.times import format_time
 
 DEFAULT_PERIOD = timedelta(days=1)
 TICK = timedelta(microseconds=1)  # Commit times have this precision.

@@ -38,7 +38,6 @@ from jobs.repair.decoding.decoder import Decoder
 from jobs.repair.decoding.server import connect_with_libraries, recovered_catalogs
 from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.conditions import Remarks, check_conditions
-from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history import limits
 from jobs.row_history.following import Follower
 from jobs.row_history.matches import MAX_INSERTED_APART, MAX_TRANSACTIONS, Collector
@@ -53,6 +52,7 @@ from jobs.row_history.text_search import TextTest
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
+from jobs.target.names import is_temporary_name
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.wal.heap import HeapReader

@@ -39,7 +39,7 @@ PRIVATE = (
 )
 NOT_ATTACHED = "Some changes were made to a partition that may not have been attached at that time."
 DETACHED_LATER = "A table with the same columns may have been a partition or a child until after this period."
-UNPROVEN = "The table was rewritten later. It may have been unlogged, or in a file that was not recorded."
+UNCONFIRMED = "The table was rewritten later. It may have been unlogged, or in a file that was not recorded."
 
 
 class Scan:
@@ -123,8 +123,8 @@ class Scan:
         for follower in self._followers:
             if follower.is_private:
                 self._add_gap(Gap(*period, PRIVATE), follower)
-            elif follower.unproven:
-                self._add_gap(Gap(*period, UNPROVEN), follower)
+            elif follower.unconfirmed:
+                self._add_gap(Gap(*period, UNCONFIRMED), follower)
             if follower.may_lack_partition():
                 self._add_gap(Gap(*period, DETACHED_LATER), follower)
         return self._gaps
@@ -164,7 +164,7 @@ class Scan:
             return
         if follower.is_private or file in follower.copies:
             return
-        if follower.unproven or follower.empty:
+        if follower.unconfirmed or follower.empty:
             follower.saw_write(file)
         if file in follower.doubtful_files and not follower.is_attached(file, xid):
             self._add_fault(xid, NOT_ATTACHED)

@@ -1,1 +1,1 @@
-"""The tools of a running job: its interface to the worker, progress, cancellation and scratch space."""
+"""The tools of every kind of job: its interface to the worker, findings, progress and temporary files."""

@@ -16,11 +16,11 @@ from jobs.errors import Conflict
 from jobs.models import Database
 from jobs.restore.enqueue import require_visible
 from jobs.restore.extensions import timescaledb
-from jobs.restore.target_server.lock import TargetLock, find_database_name
-from jobs.restore.target_server.same_database import is_same_database
-from jobs.restore.undo_state import TargetJob
+from jobs.restore.same_database import is_same_database
 from jobs.runtime.control import JobControl
 from jobs.runtime.request_limits import interactive_call
+from jobs.target.lock import TargetLock, find_database_name
+from jobs.target.undo_state import TargetJob
 from jobs.undo.operations import lock_job_target
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed

@@ -1,6 +1,6 @@
 """Find the harm that data kept for Undo does on its server, and record it in the job's history row.
 
-Roles, publications and slots change after the job, so this is an upkeep task. `jobs.health.kept_data` reports
+Roles, publications and slots change after the job, so this is an upkeep task. The list of problems reports
 the result without contacting any server. A role that can no longer read a table also loses its kept rows.
 """
 
@@ -18,9 +18,9 @@ from django.db.models.functions import Now
 from jobs.errors import ServiceError
 from jobs.metadata.lease import Lease, take_until_round_ends
 from jobs.models import MigrationJob, RestoreJob
-from jobs.restore.tables import kept_access, queries
-from jobs.restore.undo_state import TargetJob
 from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
+from jobs.target.tables import kept_access, queries
+from jobs.target.undo_state import TargetJob
 from jobs.undo.operations import target_conninfo
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.deadline import SessionDeadline

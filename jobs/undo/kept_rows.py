@@ -15,14 +15,18 @@ from jobs.repair.engine.operations import journal_report, reverse_changes
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import refuse_repeat, repaired_before, restored_since
 from jobs.repair.engine.running import refuse_unrecorded
-from jobs.restore.tables import crash_copy
-from jobs.restore.tables import journal as tables_journal
-from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import switch
-from jobs.restore.tables.transaction import Transaction, translate_server_errors
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.undo_state import (
+from jobs.runtime.acceptance import RisksNotAccepted
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
+from jobs.runtime.risk_log import RiskLog, RiskStop
+from jobs.target import sessions
+from jobs.target.lock import TargetLock
+from jobs.target.tables import crash_copy
+from jobs.target.tables import journal as tables_journal
+from jobs.target.tables.journal import Journal
+from jobs.target.tables.transaction import Transaction, translate_server_errors
+from jobs.target.undo_state import (
     TargetJob,
     UndoAction,
     clear_previous,
@@ -30,10 +34,6 @@ from jobs.restore.undo_state import (
     restart_keep_period,
     set_swap_flag,
 )
-from jobs.risks.found import RisksNotAccepted
-from jobs.runtime.control import JobControl
-from jobs.runtime.interface import JobFailed
-from jobs.runtime.risk_log import RiskLog, RiskStop
 from pgbr.postgres.restore.flags import RestoreFlags
 
 OPEN_DATABASES = """

@@ -33,13 +33,20 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.held import drop_held
-from jobs.restore.target_server import create, names, private
-from jobs.restore.target_server.lock import TargetLock, find_database_oid, lock_target
-from jobs.restore.target_server.protection import protection_reason
-from jobs.restore.target_server.sequence_handover import SequenceHandover
-from jobs.restore.target_server.swap import Rename, swap_databases
+from jobs.restore.protection import protection_reason
 from jobs.restore.token_limits import require_own_target
-from jobs.restore.undo_state import (
+from jobs.risks.found import FoundRisk
+from jobs.risks.table import Effect
+from jobs.runtime.acceptance import accepted_risks, read_accepted
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import HandBack, JobFailed
+from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
+from jobs.runtime.risk_log import RiskLog
+from jobs.target import create, names, private
+from jobs.target.lock import TargetLock, find_database_oid, lock_target
+from jobs.target.sequence_handover import SequenceHandover
+from jobs.target.swap import Rename, swap_databases
+from jobs.target.undo_state import (
     REPLACED_LABELS,
     TargetJob,
     UndoAction,
@@ -51,12 +58,6 @@ from jobs.restore.undo_state import (
     restore_options,
     set_swap_flag,
 )
-from jobs.risks.found import FoundRisk
-from jobs.risks.table import Effect, accepted_risks, read_accepted
-from jobs.runtime.control import JobControl
-from jobs.runtime.interface import HandBack, JobFailed
-from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
-from jobs.runtime.risk_log import RiskLog
 from jobs.undo.kept_rows import drop_rows, switch_rows
 from jobs.undo.swap_risks import require_accepted
 from pgbr.crypto.fernet import CannotDecrypt

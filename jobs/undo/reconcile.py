@@ -16,10 +16,10 @@ from jobs.repair.engine.running import committed_repair
 from jobs.restore.extensions.timescaledb import start_workers
 from jobs.restore.held import release
 from jobs.restore.tables.in_place_restore import committed_columns
-from jobs.restore.target_server import destination
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.undo_state import TargetJob, reconcile_swap
 from jobs.runtime.request_limits import time_limit
+from jobs.target import destination
+from jobs.target.lock import TargetLock
+from jobs.target.undo_state import TargetJob, reconcile_swap
 from jobs.undo.kept_rows import reconcile_rows
 from jobs.undo.operations import PER_DATABASE_SECONDS, TargetBusy, iterate_fairly, lock_job_target
 from pgbr.crypto.fernet import CannotDecrypt

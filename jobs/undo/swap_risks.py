@@ -10,10 +10,11 @@ import psycopg
 from jobs.kinds import REFRESH
 from jobs.restore.access_check.swapped import SwappedAccess
 from jobs.restore.preflight.live_state import replication_risks
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.undo_state import TargetJob, UndoAction, restore_options
-from jobs.risks.found import FoundRisk, RisksNotAccepted
+from jobs.risks.found import FoundRisk
+from jobs.runtime.acceptance import RisksNotAccepted
 from jobs.runtime.summaries import warnings_of
+from jobs.target.lock import TargetLock
+from jobs.target.undo_state import TargetJob, UndoAction, restore_options
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.postgres.introspect.target import inspect_target
 from pgbr.postgres.restore.flags import RestoreFlags

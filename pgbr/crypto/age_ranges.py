@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from pgbr.crypto.age import HEAD_BYTES, PRIVATE_KEY_PREFIX, CorruptCiphertext, NoMatchingKey
 from pgbr.postgres.dumpfiles.archive.inputs import ChunkStream, close_chunks
 
-PLAIN_BYTES, SEALED_BYTES = 64 * 1024, 64 * 1024 + 16  # of a chunk
+PLAIN_BYTES, ENCRYPTED_BYTES = 64 * 1024, 64 * 1024 + 16  # of a chunk
 STANZA = re.compile(rb"^-> X25519 (\S{43})\n(\S{43})$", re.M)
 HEADER_END = re.compile(rb"\n--- \S{43}\n(.{16})", re.S)  # followed by the payload's nonce
 BECH32, BECH32_CHECKSUM = "QPZRY9X8GF2TVDW0S3JN54KHCE6MUA7L", 6
@@ -48,7 +48,7 @@ class RangeDecryptor:
             for number in numbers:
                 is_last = self._position(number + 1) == self._size
                 nonce, at = number.to_bytes(11) + bytes([is_last]), number * PLAIN_BYTES
-                yield self._cipher.decrypt(nonce, stream.read(SEALED_BYTES), None)[
+                yield self._cipher.decrypt(nonce, stream.read(ENCRYPTED_BYTES), None)[
                     max(start - at, 0) : end - at
                 ]
         except InvalidTag:
@@ -57,7 +57,7 @@ class RangeDecryptor:
             close_chunks(chunks)
 
     def _position(self, chunk: int) -> int:
-        return min(self._payload_at + chunk * SEALED_BYTES, self._size)
+        return min(self._payload_at + chunk * ENCRYPTED_BYTES, self._size)
 
 
 def _file_key(header: bytes, keys: Sequence[str]) -> bytes:

@@ -20,7 +20,7 @@ from jobs.models import Database, Storage
 from jobs.repair.checks.rules import require_consistent
 from jobs.requests.repair import read_repair_choices
 from jobs.restore.enqueue import refuse_protected, require_visible
-from jobs.restore.target_server.same_database import is_same_database
+from jobs.restore.same_database import is_same_database
 from jobs.runtime.request_limits import inspection_limit, work_directory
 from pgbr.crypto import age
 from pgbr.postgres.client.connection.conninfo import Conninfo

@@ -5,7 +5,7 @@ A copy is locked only until the earliest end among the files that a restore from
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cache
@@ -15,16 +15,13 @@ from django.db.models import Exists, OuterRef, QuerySet, Subquery
 from django.utils import timezone
 
 from jobs.catalog.usable_copies import storage_counts, surviving_copies
-from jobs.health.detectors import storage_problem
-from jobs.health.problem_kinds import LOCKS_NOT_EXTENDED
-from jobs.health.problems import Problem, Scope
-from jobs.health.protection import server_of
 from jobs.models import BackupCopy, BackupJob, BaseBackup, Database, PitrServer, Storage, StoredVersion
-from jobs.models.history import Proof, Status
+from jobs.models.history import DrillOutcome, Status
 from jobs.models.pitr import SecondCopy
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import StorageKind
-from jobs.pitr.recovery.drill_state import newest_chain
+from jobs.pitr.drill_state import newest_chain
+from jobs.pitr.servers import server_of
 from jobs.pitr.wal.wal_files import live_files, segment_bytes_of, server_metadata
 from jobs.pitr.windows import chains_of
 from pgbr.postgres.wal.lsn import segment_start
@@ -78,13 +75,6 @@ def database_locks(databases: Collection[Database], *, with_pitr: bool) -> dict[
     return found
 
 
-def extension_problems(scope: Scope) -> Iterator[Problem]:
-    """Yield a problem for each storage in which locks could not be extended."""
-    for storage in scope.storages:
-        if storage.extend_locks and storage.lock_error:
-            yield storage_problem(LOCKS_NOT_EXTENDED, storage, storage.lock_error)
-
-
 def _may_lock(storage: Storage) -> bool:
     return storage.kind in (StorageKind.S3, StorageKind.AZURE) and storage.has_object_lock is not False
 
@@ -92,7 +82,7 @@ def _may_lock(storage: Storage) -> bool:
 def _dump_locks(ids: list[UUID]) -> dict[UUID, list[Lock]]:
     """Return the locks of the copies that decide each database's state. It can have thousands of others."""
     backups = BackupJob.objects.filter(is_full(), status=Status.COMPLETED, trashed_at=None)
-    backups = backups.exclude(proof=Proof.FAILED)
+    backups = backups.exclude(proof=DrillOutcome.FAILED)
     copies = surviving_copies().filter(storage__kind__in=(StorageKind.S3, StorageKind.AZURE))
     copies = copies.exclude(storage__has_object_lock=False)
     version = StoredVersion.objects.filter(storage=OuterRef("storage"), key=OuterRef("storage_key"))

@@ -20,7 +20,7 @@ from jobs.catalog import deletion
 from jobs.catalog.open_alerts import open_alarms
 from jobs.catalog.usable_copies import not_lost, surviving_copies
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.models.history import Proof, Status
+from jobs.models.history import DrillOutcome, Status
 from jobs.models.storage import CopyState
 from pgbr.postgres.dump.scope import scope_of
 from pgbr.storage.base import FOREVER
@@ -159,8 +159,8 @@ def _candidates(copies: QuerySet[BackupCopy], policies: StoragePolicies) -> list
     )
     candidates = []
     for id_, taken_at, size, pinned, proof, alarmed, flags in columns:
-        tested = policies.keep_proven and proof == Proof.PROVEN
-        with_gaps = policies.keep_proven and proof == Proof.PARTLY
+        tested = policies.keep_proven and proof == DrillOutcome.PASSED
+        with_gaps = policies.keep_proven and proof == DrillOutcome.WITH_GAPS
         coverage = scope_of(flags).coverage
         candidates.append(Candidate(id_, taken_at, size or 0, pinned, tested, alarmed, coverage, with_gaps))
     return candidates

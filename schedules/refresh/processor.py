@@ -27,13 +27,13 @@ from jobs.restore.processor import PreparedRestore, RestoreSource, open_source, 
 from jobs.restore.refresh.script import parse_script
 from jobs.restore.refresh.steps import FLAGS, as_refresh
 from jobs.restore.request import RestoreRequest, load_backup
+from jobs.restore.same_database import is_same_database
 from jobs.restore.scrubbed_target import unscrubbed_by_address
-from jobs.restore.target_server.destination import save_history
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.same_database import is_same_database
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
+from jobs.target.destination import save_history
+from jobs.target.lock import TargetLock
 from jobs.undo import operations
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command

@@ -10,11 +10,11 @@ from django.contrib.auth.models import User
 from django.utils import timezone
 
 from jobs.access.roles import Role, is_database_limited, owner_label, require_role, sees_all_users, visible_to
-from jobs.health.protection import server_of
 from jobs.models import Database
 from jobs.models.instance import Instance
 from jobs.models.pitr import PitrServer
-from jobs.pitr.recovery.times import format_time
+from jobs.pitr.servers import server_of
+from jobs.times import format_time
 from pgbr.storage.s3.retention import GOVERNANCE
 from schedules.locks.status import GOVERNANCE_NOTE, database_locks
 from schedules.models import Schedule

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from uuid import UUID
 
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from schedules.locks.status import Lock
 from schedules.report.period import Period
 
 RESULT_OF_DRILL: dict[str, str] = {
-    Proof.PROVEN: "passed",
-    Proof.PARTLY: "passed_with_gaps",
-    Proof.FAILED: "failed",
+    DrillOutcome.PASSED: "passed",
+    DrillOutcome.WITH_GAPS: "passed_with_gaps",
+    DrillOutcome.FAILED: "failed",
 }
 INCONCLUSIVE = "inconclusive"  # The drill was cancelled or could not run, so it says nothing of the backup.
 DRILL_RESULTS = (*RESULT_OF_DRILL.values(), INCONCLUSIVE)

@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from django.utils import timezone
 
 from jobs.errors import InvalidValue, ServiceError
-from jobs.pitr.recovery.times import WHOLE_DAY, format_time, parse_bound
+from jobs.times import WHOLE_DAY, format_time, parse_bound
 
 DEFAULT_DAYS = 30
 

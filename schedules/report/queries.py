@@ -14,7 +14,7 @@ from django.db import connection
 from django.db.models import Case, Count, Exists, F, Max, Min, OuterRef, Q, QuerySet, When
 
 from jobs.access.roles import visible_to
-from jobs.catalog.offsite import is_offsite, is_remote
+from jobs.backup.offsite import is_offsite, is_remote
 from jobs.models import BackupCopy, BackupJob, Database, RestoreJob, Storage
 from jobs.models.history import BASE_BACKUPS, DRILL, Status
 from jobs.models.scope_queries import is_full

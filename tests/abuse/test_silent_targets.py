@@ -12,7 +12,7 @@ from tests.abuse.fakepostgres import FakePostgres
 CANCELLING = """
 import sys, threading, django, psycopg
 django.setup()
-from jobs.restore.target_server import sessions
+from jobs.target import sessions
 sessions.CANCEL_SECONDS = 1.0
 session = psycopg.connect(sys.argv[1], autocommit=True)
 def wait():

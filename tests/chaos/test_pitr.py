@@ -10,8 +10,8 @@ import psycopg
 import pytest
 from psycopg import sql
 
+from dashboard.health.detectors.pitr import problems_of
 from jobs.models import BackupJob, PitrServer, WalGap
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.windows import windows_of
 from tests import servers
 from tests.dashboard.management.conftest import call  # noqa: F401

@@ -11,7 +11,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.models import TimelineLine
-from jobs.restore.target_server import create
+from jobs.target import create
 from jobs.undo.reconcile import reconcile_finished_jobs
 from tests import servers
 from tests.conftest import StartWorker

@@ -12,6 +12,7 @@ from django.contrib.auth.models import User
 from jobs.catalog.storages import default_storage, sync_from_settings
 from jobs.catalog.sweep.report import SweepReport
 from jobs.databases.registration import register
+from jobs.guide.proposal import Situation
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -31,7 +32,6 @@ from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, State
 from jobs.repair.previews.stored import put_samples
 from jobs.repair.selections.selection import RepairSelection
-from jobs.requests.guide.proposal import Situation
 from jobs.services import enqueue_backup
 from pgbr.crypto import age
 from pgbr.postgres.servers.free_port import free_port

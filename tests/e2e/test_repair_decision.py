@@ -6,9 +6,9 @@ from django.contrib.auth.models import User
 from playwright.sync_api import expect
 
 from jobs.databases.registration import register
+from jobs.guide.evidence import recent_incidents
 from jobs.pitr.setup.enable import PitrSettings, enable
 from jobs.pitr.windows import windows_of
-from jobs.requests.guide.evidence import recent_incidents
 from tests.e2e.flows import PATIENCE, backed_up, preview_selection, see_completed, see_preview, shot
 from tests.e2e.test_repair import (
     WRITE_PAUSE,

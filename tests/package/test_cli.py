@@ -13,8 +13,8 @@ import pytest
 from django.core.management import get_commands
 from django.template.loader import render_to_string
 
+from dashboard.health.doctor import run
 from dashboard.management.base import PgbrCommand, Refused
-from jobs.health.doctor import run
 from pgbr import __version__, help_text, invocation
 from pgbr.command_table import ENTRIES
 from tests.workers import CHECKOUT

@@ -5,7 +5,8 @@ import sys
 
 import pytest
 
-from jobs.services import NotFound, find_database
+from jobs.databases.lookup import find_database
+from jobs.services import NotFound
 from pgbr.postgres.client.mask import masker, passwords_in_arguments
 from tests.workers import CHECKOUT, process_environment
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from django.db.models.functions import Now
 
+from dashboard.health.doctor.schedules import check_schedules
 from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, QueuedJob, Storage
-from jobs.restore.preflight.finding import Finding, Level
-from schedules.doctor import check_schedules
+from jobs.runtime.finding import Finding, Level
 from schedules.models import Schedule, ScheduleStorage
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.runs import Run, run

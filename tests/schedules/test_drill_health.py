@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from django.db.models.functions import Now
 
+from dashboard.health.doctor import schedules as doctor
 from dashboard.monitoring import metrics
 from dashboard.monitoring.endpoints import instance_status
 from jobs.models import BackupJob, RestoreJob
-from jobs.restore.preflight.finding import Level
-from schedules import doctor, listing
+from jobs.runtime.finding import Level
+from schedules import listing
 from schedules.drills import enqueue_due_drills
 from schedules.health import health_by_schedule, schedules_with_problems
 from schedules.models import Schedule

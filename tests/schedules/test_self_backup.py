@@ -11,12 +11,12 @@ from django.test import Client
 from django.urls import reverse
 from pytest_django.fixtures import Settings
 
+from dashboard.health.doctor.run import check_problems
 from jobs.databases import metadata_database, registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Forbidden
-from jobs.health.doctor.run import check_problems
 from jobs.models import BackupCopy, Database
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from pgbr.postgres.client.errors import InvalidConninfo
 from schedules import self_backup, services
 from schedules.models import Schedule

@@ -15,11 +15,11 @@ from django.core.management.base import CommandError
 from django.test import Client
 
 from dashboard.config.export import export_account
+from dashboard.health.doctor.connectivity import check_servers
 from dashboard.resources.databases import DATABASES
 from jobs.databases.conninfo import conninfo_for, set_connection, tunnel_key_line
 from jobs.databases.registration import register
 from jobs.errors import Forbidden, InvalidValue
-from jobs.health.doctor.connectivity import check_servers
 from jobs.models import ActivityEvent, Database
 from pgbr.util.ssh.host_keys import normalize_host_key
 from pgbr.util.ssh.keys import generate_private_key, public_key

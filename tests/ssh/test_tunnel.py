@@ -15,17 +15,17 @@ from uuid import uuid4
 import psycopg
 import pytest
 
+from dashboard.health.doctor.connectivity import check_ssh_client
 from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.registration import check_connection, register
-from jobs.health.doctor.connectivity import check_ssh_client
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.pitr.source import slot
 from jobs.pitr.streaming import monitor
-from jobs.requests.switch_over import switch_over
-from jobs.restore.preflight.finding import Level
 from jobs.runtime import scratch
+from jobs.runtime.finding import Level
+from jobs.switch_over.operations import switch_over
 from pgbr.postgres.client.connection.tunnel import Tunnel
 from pgbr.postgres.client.errors import ConnectionFailed, InvalidConninfo, TunnelFailed
 from pgbr.postgres.servers.free_port import free_port

@@ -11,8 +11,8 @@ from django.http.request import validate_host
 
 from dashboard.accounts.sso import users
 from dashboard.accounts.sso.identity import ProviderError
-from jobs.health.doctor.finding import failed, ok, warning
-from jobs.restore.preflight.finding import Finding
+from dashboard.health.doctor.finding import failed, ok, warning
+from jobs.runtime.finding import Finding
 
 SUBJECT = "single sign-on"
 

@@ -10,8 +10,8 @@ from dashboard.management.base import UserCommand
 from dashboard.management.token_listing import as_json
 from jobs.access import tokens
 from jobs.access.roles import role_of
+from jobs.databases.lookup import find_database
 from jobs.models.api import TokenRole
-from jobs.services import find_database
 
 
 class Command(UserCommand):

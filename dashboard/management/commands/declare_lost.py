@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 from dashboard.management.arguments import find_named_storage, require_text
 from dashboard.management.base import PgbrCommand, Refused, add_user_option, add_yes_option
 from dashboard.management.text import printable
-from jobs.health import declaration
+from jobs import lost_storages as declaration
 from pgbr.util.text import format_names
 
 

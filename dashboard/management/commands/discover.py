@@ -16,8 +16,8 @@ from jobs.access.roles import Role, require_role
 from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
+from jobs.databases.lookup import find_database
 from jobs.models import Database
-from jobs.services import find_database
 from pgbr.invocation import command
 from pgbr.util.text import format_names
 from schedules import services

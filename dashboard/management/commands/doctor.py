@@ -7,10 +7,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
+from dashboard.health.doctor.run import run_checks
 from dashboard.management.base import PgbrCommand, add_json_option
 from dashboard.management.text import printable
-from jobs.health.doctor.run import run_checks
-from jobs.restore.preflight.finding import Finding, Level
+from jobs.runtime.finding import Finding, Level
 from pgbr.util.text import pluralize
 
 LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "note", Level.FAILED: "FAILED"}

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from dashboard.management.base import JobCommand
-from jobs.pitr.recovery.drill import enqueue_pitr_drill
+from jobs.drill.recovery.enqueue import enqueue_pitr_drill
 from jobs.pitr.servers import find_server
 
 

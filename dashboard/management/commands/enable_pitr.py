@@ -10,14 +10,15 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
+from dashboard.health.problems import live_workers
 from dashboard.management.arguments import require_text
 from dashboard.management.base import Refused, UserCommand, add_yes_option
 from dashboard.management.resource_command import RISK_OPTION, add_declared, add_setting, given_values
 from dashboard.management.results import no_worker_message
 from dashboard.management.text import format_time, printable
 from dashboard.resources.pitr import PitrServerSettings
+from jobs.databases.lookup import find_database
 from jobs.errors import ConfirmationRequired, InvalidValue, as_invalid_value
-from jobs.health.problems import live_workers
 from jobs.models import Database
 from jobs.models.base import Queue
 from jobs.models.pitr import PitrServer
@@ -34,8 +35,7 @@ from jobs.pitr.setup.options import (
 )
 from jobs.pitr.source.source_settings import slot_limit
 from jobs.pitr.wal import upload_interval
-from jobs.restore.preflight.finding import Finding
-from jobs.services import find_database
+from jobs.runtime.finding import Finding
 from pgbr.invocation import command
 from pgbr.util.text import format_limit, parse_bytes, pluralize
 from schedules.pitr_schedules import enable_pitr, normalize

@@ -13,6 +13,7 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
+from dashboard.health.problems import live_workers
 from dashboard.management.accepting import AcceptingCommand
 from dashboard.management.arguments import (
     add_options,
@@ -29,7 +30,6 @@ from dashboard.management.text import printable
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
 from jobs.errors import NotFound
-from jobs.health.problems import live_workers
 from jobs.history.listing import JobView
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR, Status

@@ -9,13 +9,13 @@ from django.core.management.base import CommandParser
 from dashboard.management import text
 from dashboard.management.arguments import add_database_filter
 from dashboard.management.base import Refused, UserCommand
+from jobs.databases.lookup import find_database
 from jobs.history import listing
 from jobs.history.feed.filters import EXPIRED
 from jobs.history.listing import JobView
 from jobs.models.base import Queue
 from jobs.models.history import PREVIEW, Status
-from jobs.risks.unfinished import UNFINISHED
-from jobs.services import find_database
+from jobs.models.unfinished import UNFINISHED
 
 HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "DURATION", "SCOPE")
 # The display name of the status "pending", which the JSON output keeps.

@@ -9,7 +9,8 @@ from django.core.management.base import CommandParser
 from dashboard.management.arguments import add_database_filter
 from dashboard.management.base import UserCommand
 from dashboard.management.text import format_table, format_time, printable
-from jobs.services import find_database, visible_to
+from jobs.databases.lookup import find_database
+from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules import listing
 from schedules.health import ScheduleHealth

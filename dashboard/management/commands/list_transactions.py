@@ -16,9 +16,9 @@ from dashboard.management.base import Refused, UserCommand
 from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import format_table, format_time, printable
+from jobs import times
 from jobs.alarms.incidents import has_columns_again
 from jobs.models import PitrServer
-from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server
 from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Query, list_transactions

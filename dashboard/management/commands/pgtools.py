@@ -8,9 +8,9 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import CommandParser
 
+from dashboard.health.doctor import host
 from dashboard.management import text
 from dashboard.management.base import PgbrCommand, add_json_option
-from jobs.health.doctor import host
 from pgbr.embedded import server
 from pgbr.embedded.home import Config
 from pgbr.invocation import command

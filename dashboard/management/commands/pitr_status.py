@@ -7,17 +7,17 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
+from dashboard.health.detectors.pitr import problems_of, status_with_problems
 from dashboard.management.base import UserCommand
 from dashboard.management.text import format_seconds, format_size, format_time, printable
+from jobs import times
 from jobs.models import PitrServer
 from jobs.models.base import Queue
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from jobs.pitr.base_backup.lineage import describe_kind, why_skipped
 from jobs.pitr.copies.second_status import second_status
-from jobs.pitr.monitoring.problems import problems_of, status_with_problems
 from jobs.pitr.monitoring.status import PitrStatus, status_of
 from jobs.pitr.older_servers import describe_older
-from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server, require_superuser, unfinished_jobs
 from jobs.pitr.setup.grace import pending_deletions
 from jobs.pitr.setup.options import format_recovery_settings
@@ -126,7 +126,7 @@ def _describe_settings(server: PitrServer) -> Iterator[tuple[str, str]]:
         yield "next drill", format_time(server.next_drill_at)
     if server.drill_result:
         took = f", took {format_seconds(server.drill_seconds)}" if server.drill_seconds else ""
-        yield "last drill", f"{Proof(server.drill_result).label}, {format_time(server.drill_at)}{took}"
+        yield "last drill", f"{DrillOutcome(server.drill_result).label}, {format_time(server.drill_at)}{took}"
     for line in format_recovery_settings(server.recovery_settings):
         yield "setting", line
 

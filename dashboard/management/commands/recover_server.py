@@ -15,9 +15,9 @@ from jobs.pitr.older_servers import find_target
 from jobs.pitr.recovery.data_directory import DataDirectory, recover_data_directory
 from jobs.pitr.recovery.replay import Progress
 from jobs.pitr.recovery.target import RecoveryTarget
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import find_server
 from jobs.runtime.interface import JobFailed
+from jobs.times import format_time
 from pgbr.crypto.age import parse_private_keys
 from pgbr.logs import escape_controls
 from pgbr.postgres.servers.os_user import can_access

@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 from dashboard.management.arguments import require_zone
 from dashboard.management.base import Refused, UserCommand
 from dashboard.management.text import format_seconds, format_table, format_time, printable
-from jobs.pitr.recovery.times import parse_bound
+from jobs.times import parse_bound
 from schedules.locks.status import Lock
 from schedules.report import export
 from schedules.report.build import build_report

@@ -8,21 +8,25 @@ from typing import Any
 from django.core.management.base import CommandParser
 from django.utils import timezone
 
+from dashboard.health.database_rows import DatabaseRow, summarize
+from dashboard.health.overview import OverviewState
+from dashboard.health.problems import Problem
+from dashboard.health.protection import Protection, protections
 from dashboard.management.arguments import add_database_filter
 from dashboard.management.base import UserCommand
 from dashboard.management.text import format_elapsed, format_table, format_time, printable
-from dashboard.monitoring.overview.databases import DatabaseRow, summarize
-from dashboard.monitoring.overview.state import OverviewState
 from jobs import services
 from jobs.alarms.incidents import STOP_WRITERS_FIRST
-from jobs.health.problems import Problem
-from jobs.health.protection import Protection, protections
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from pgbr.invocation import command
 from pgbr.util.text import iso_time
 
 HEADERS = ("DATABASE", "STATUS", "WOULD BE LOST NOW", "LAST RESTORE TEST", "NEXT BACKUP")
-TEST_RESULTS = {Proof.PROVEN: "passed", Proof.PARTLY: "passed with gaps", Proof.FAILED: "failed"}
+TEST_RESULTS = {
+    DrillOutcome.PASSED: "passed",
+    DrillOutcome.WITH_GAPS: "passed with gaps",
+    DrillOutcome.FAILED: "failed",
+}
 
 
 class Command(UserCommand):
@@ -113,7 +117,7 @@ def _last_test(protection: Protection) -> str:
     test = protection.test
     if test is None:
         return "not tested"
-    parts = [TEST_RESULTS[Proof(test.result)], format_time(test.at)]
+    parts = [TEST_RESULTS[DrillOutcome(test.result)], format_time(test.at)]
     if test.scope is None:
         parts.append("point-in-time recovery")
     elif not test.scope.is_full:

@@ -12,7 +12,7 @@ from dashboard.management.results import format_warning
 from dashboard.management.text import printable
 from jobs.errors import Conflict
 from jobs.models import MigrationJob, RestoreJob
-from jobs.requests.switch_over import (
+from jobs.switch_over.operations import (
     Login,
     RoleRefused,
     SwitchOver,

@@ -14,12 +14,13 @@ from dashboard.management.text import format_size, printable
 from jobs.catalog.storages import is_reachable_here
 from jobs.catalog.usable_copies import not_lost
 from jobs.catalog.verify import VerifyResult, verify_copy
+from jobs.databases.lookup import find_database
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
 from jobs.models.pitr import BaseBackup, PitrServer
 from jobs.models.storage import CopyState
 from jobs.pitr.wal_verification import WalResult, verify_wal
-from jobs.services import find_database, visible_to
+from jobs.services import visible_to
 from pgbr.invocation import command
 from pgbr.util.text import pluralize
 

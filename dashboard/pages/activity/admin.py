@@ -29,7 +29,7 @@ from jobs.history.feed.filters import EXPIRED, MAX_SEARCHED_ROWS, EntryKind, Fee
 from jobs.history.feed.querysets import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status
-from jobs.risks.unfinished import UNFINISHED
+from jobs.models.unfinished import UNFINISHED
 from jobs.services import visible_to
 
 KIND_CHOICES = [

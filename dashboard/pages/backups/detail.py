@@ -17,16 +17,16 @@ from dashboard.pages.common.backup_helpers import can_download, display_toolset
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.restore.source import SourceDisplay
 from jobs.backup.notes import password_note, standby_note
+from jobs.backup.offsite import backups_without_offsite_copy
 from jobs.backup.parallelism import would_benefit
 from jobs.catalog import deletion, trash
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
-from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.catalog.open_alerts import OpenAlerts
 from jobs.databases.conninfo import server_facts
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
-from jobs.models.history import BASE_BACKUPS, DRILL, Proof
+from jobs.models.history import BASE_BACKUPS, DRILL, DrillOutcome
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers, preferred
 from jobs.models.storage import CopyState
@@ -94,7 +94,7 @@ def _file_type(backup: BackupJob) -> str:
 
 def drill_result_badge(backup: BackupJob) -> SafeString | str:
     """Return the drill result as a badge. A passed drill counts only while a good copy exists."""
-    if backup.proof in (Proof.PROVEN, Proof.PARTLY) and not can_download(backup):
+    if backup.proof in (DrillOutcome.PASSED, DrillOutcome.WITH_GAPS) and not can_download(backup):
         return formats.status("warning", f"{formats.DRILL_BADGES[str(backup.proof)][1]}, but no valid copy")
     return formats.proof(backup.proof)
 

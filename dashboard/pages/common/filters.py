@@ -20,7 +20,7 @@ from dashboard.pages.common.base import current_user
 from dashboard.pages.common.formats import EMPTY_VALUE
 from jobs.kinds import MARKING_MODES
 from jobs.models import Database
-from jobs.risks.unfinished import UNFINISHED, UNFINISHED_ROWS
+from jobs.models.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.services import visible_to
 from pgbr.postgres.restore.options import MODES
 from pgbr.util.text import valid_uuids

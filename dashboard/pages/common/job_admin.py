@@ -16,12 +16,12 @@ from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
+from dashboard.health.problems import live_workers
 from dashboard.pages.common import formats
 from dashboard.pages.common.base import LongListAdmin, current_user, visible_row
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.progress import job_progress
 from dashboard.pages.common.views import USER_ERRORS, apply_to_rows
-from jobs.health.problems import live_workers
 from jobs.history import listing
 from jobs.history.rerun import rerun_job
 from jobs.models import HistoryRow, QueuedJob, TimelineLine

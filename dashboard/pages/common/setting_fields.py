@@ -8,7 +8,7 @@ from django import forms
 
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.resources.base import Settings, declaration
-from jobs.errors import UNENCRYPTED
+from jobs.risks.table import UNENCRYPTED
 
 
 def setting_text(model: type[Settings], name: str) -> dict[str, Any]:

@@ -17,6 +17,8 @@ from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
+from dashboard.health.problems import Scope
+from dashboard.health.protection import is_only_target, protections
 from dashboard.pages.backups.wizard import backup_wizard
 from dashboard.pages.common import formats
 from dashboard.pages.common.base import EditableAdmin, current_user
@@ -40,8 +42,6 @@ from jobs.databases.conninfo import (
 )
 from jobs.databases.editing import CERTIFICATES, CONNECTION, DISCOVERY, LIMITS
 from jobs.databases.registration import deletion_risks
-from jobs.health.problems import Scope
-from jobs.health.protection import is_only_target, protections
 from jobs.history.bulk_delete import DeletionSelection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue

@@ -15,7 +15,7 @@ from jobs.access.audit import display_name
 from jobs.access.roles import visible_to
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import HISTORY, PREVIEW
-from jobs.risks.unfinished import UNFINISHED
+from jobs.models.unfinished import UNFINISHED
 from jobs.runtime.summaries import format_problems, subject_of, warnings_of
 
 MAX_REASON_CHARS = 200

@@ -20,8 +20,8 @@ from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.kinds import ROW_HISTORY
 from jobs.models import RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
-from jobs.requests.guide.replacement import move_of
 from jobs.runtime.summaries import subject_of
+from jobs.switch_over.replacement import move_of
 
 
 @admin.register(RestoreJob)

@@ -24,8 +24,8 @@ from jobs.access.roles import Role
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.migrate.transfer import PARALLEL, recorded_method
 from jobs.models import MigrationJob
-from jobs.requests.switch_over import may_enable_pitr, obstacle
 from jobs.runtime.summaries import subject_of
+from jobs.switch_over.operations import may_enable_pitr, obstacle
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.scope import scope_of

@@ -12,13 +12,13 @@ from django.db.models import Exists, OuterRef
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.health.database_rows import DatabaseRow
+from dashboard.health.problems import is_usable, visible_storages
 from dashboard.monitoring import queries
-from dashboard.monitoring.overview.databases import DatabaseRow
 from jobs.access.roles import Role, has_role
-from jobs.catalog.offsite import is_remote
+from jobs.backup.offsite import is_remote
 from jobs.catalog.storages import lacks_default
 from jobs.databases import metadata_database
-from jobs.health.problems import is_usable, visible_storages
 from jobs.models import Database, NotificationTarget, Storage
 from jobs.pitr.setup.role_sql import setup_sql
 from pgbr.postgres.versions import OLDEST_MAJOR

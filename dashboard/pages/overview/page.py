@@ -11,18 +11,18 @@ from django.contrib.auth.models import User
 from django.core.paginator import Paginator
 
 from dashboard.config.status import startup_errors, startup_name
+from dashboard.health import database_rows as databases
+from dashboard.health.database_rows import DatabaseRow, DatabaseState
+from dashboard.health.overview import OverviewState
+from dashboard.health.problem_groups import AttentionGroup, count_groups
+from dashboard.health.problem_kinds import Severity
+from dashboard.health.problems import Scope
+from dashboard.health.protection import Protection, protections
 from dashboard.monitoring import queries
-from dashboard.monitoring.overview import databases
-from dashboard.monitoring.overview.databases import DatabaseRow, DatabaseState
-from dashboard.monitoring.overview.problem_groups import AttentionGroup, count_groups
-from dashboard.monitoring.overview.state import OverviewState
 from dashboard.pages.overview.checklist import build_checklist
 from dashboard.pages.overview.daily_history import DailyHistory, daily_histories
 from dashboard.pages.overview.jobs import current_jobs_context, recent_results
 from dashboard.pages.overview.usage import PERIODS, storage_usage
-from jobs.health.problem_kinds import Severity
-from jobs.health.problems import Scope
-from jobs.health.protection import Protection, protections
 
 PER_PAGE = 25
 MAX_SEARCH_CHARS = 100  # Longer search terms are truncated.

@@ -16,6 +16,7 @@ from django.utils import timezone
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
+from dashboard.health.problems import worker_states
 from dashboard.monitoring import queries
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.views import remember_dismissal
@@ -24,7 +25,6 @@ from dashboard.pages.overview import checklist, page
 from dashboard.pages.overview.daily_history import backup_list_url, last_days
 from dashboard.pages.overview.jobs import current_jobs_context
 from dashboard.pages.schedules.helpers import DETAIL_VIEW, USER_ERRORS, redirect_back
-from jobs.health.problems import worker_states
 from jobs.models import Database
 from jobs.services import visible_to
 from schedules import nightly, self_backup

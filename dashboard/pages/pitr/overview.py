@@ -12,6 +12,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.utils.safestring import SafeString
 
+from dashboard.health.detectors.pitr import Kind, PitrProblem, problems_of
 from dashboard.pages.common import formats
 from dashboard.pages.pitr.chart import Event, WindowChart, window_chart
 from dashboard.pages.pitr.transactions import TransactionRow
@@ -22,9 +23,8 @@ from jobs.models.base import Queue
 from jobs.models.history import BASE_BACKUPS
 from jobs.models.queue import QueueStatus
 from jobs.pitr.base_backup.lineage import kind_of
+from jobs.pitr.drill_state import is_tested
 from jobs.pitr.monitoring.commit_counts import activity
-from jobs.pitr.monitoring.problems import Kind, PitrProblem, problems_of
-from jobs.pitr.recovery.drill_state import is_tested
 from jobs.pitr.servers import older_servers, unfinished_jobs
 from jobs.pitr.unsafe_incrementals import flaws_of
 from jobs.pitr.windows import (

@@ -36,11 +36,11 @@ from jobs.pitr.older_servers import find_target
 from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.recovery.enqueue import RecoveryOrder
 from jobs.pitr.recovery.record import recorded_target
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.windows import windows_of
 from jobs.requests.approval import Blocked, NotConfirmed, check_order
 from jobs.restore.check import CheckResult
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
+from jobs.times import format_time
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES, PRESET_LABELS
 from pgbr.util.text import format_names

@@ -35,7 +35,7 @@ from jobs.pitr.recovery.enqueue import RecoveryOrder
 from jobs.pitr.servers import databases_on, default_targets, name_on_server
 from jobs.requests.build import build_recovery, read_choices
 from jobs.restore.check import dated_name
-from jobs.restore.target_server.names import MAX_NAME_BYTES
+from jobs.target.names import MAX_NAME_BYTES
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from schedules.cron.zones import get_zone

@@ -22,7 +22,6 @@ from dashboard.pages.pitr.time_form import PointInTimeForm, optional_text_field
 from jobs.alarms.incidents import has_columns_again
 from jobs.errors import InvalidValue, ServiceError
 from jobs.models import PitrServer, RecoveryPoint
-from jobs.pitr.recovery.times import parse_bound
 from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Listing, Query, list_transactions
 from jobs.pitr.transactions.summary import (
@@ -37,6 +36,7 @@ from jobs.pitr.wal.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.windows import Chain, is_recoverable
 from jobs.repair.engine.repeats import Revert, reverted_transactions
 from jobs.runtime.request_limits import interactive_call
+from jobs.times import parse_bound
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import pluralize
 

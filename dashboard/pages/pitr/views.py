@@ -29,6 +29,7 @@ from dashboard.pages.pitr.transactions import (
     transaction_rows,
 )
 from jobs.alarms.routine_rules import dismiss_alarm, mark_routine, remove_rule, rules_of
+from jobs.drill.recovery.enqueue import enqueue_pitr_drill
 from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, PitrServer, RestoreJob
@@ -39,7 +40,6 @@ from jobs.pitr.base_backup.suspect_jobs import dismiss_job
 from jobs.pitr.base_backup.withdrawal import resume_incrementals
 from jobs.pitr.copies.second_status import second_status
 from jobs.pitr.points.own_points import user_points
-from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.servers import server_for
 from jobs.pitr.setup import enable, grace, preflight
 from jobs.pitr.setup.options import save_recovery_settings
@@ -49,7 +49,7 @@ from jobs.pitr.source.source_settings import slot_limit
 from jobs.pitr.transactions.search import Query, list_transactions
 from jobs.pitr.wal import upload_interval
 from jobs.pitr.windows import chains_of
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import inspection_limit
 from pgbr.util.text import join_first
 from schedules.pitr_schedules import enable_pitr

@@ -24,7 +24,6 @@ from jobs.metadata.sql import sanitize_text
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.models.history import BASE_BACKUPS, Status
 from jobs.pitr.points.recovery_points import find_point, tables_at
-from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import (
     default_targets,
     name_on_server,
@@ -40,6 +39,7 @@ from jobs.repair.orders.source import NOW, OldState, Period, Source, State, Tran
 from jobs.requests.repair import parse_transactions
 from jobs.restore.enqueue import require_dump
 from jobs.runtime.request_limits import inspection_limit
+from jobs.times import parse_time
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 
 

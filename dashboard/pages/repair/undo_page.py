@@ -19,7 +19,8 @@ from jobs.models import RestoreJob
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
 from jobs.repair.engine.planning.policy import CHOICES
-from jobs.risks.found import FoundRisk, RisksNotAccepted
+from jobs.risks.found import FoundRisk
+from jobs.runtime.acceptance import RisksNotAccepted
 from jobs.undo import operations
 from pgbr.util.text import pluralize
 

@@ -32,7 +32,7 @@ from jobs.history.bulk_delete import DeletionSelection
 from jobs.kinds import REFRESH
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.models.history import DRILL, REPAIR
-from jobs.risks.found import RisksNotAccepted
+from jobs.runtime.acceptance import RisksNotAccepted
 from jobs.runtime.summaries import subject_of
 from jobs.undo import operations
 from jobs.undo.drop_copy import drop_copy, has_copy

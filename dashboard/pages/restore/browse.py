@@ -13,8 +13,8 @@ from dashboard.pages.common.base import OwnedAdmin, current_user
 from dashboard.pages.common.views import USER_ERRORS, render_page
 from dashboard.pages.restore.source import SourceDisplay, SourceRow
 from jobs.restore.check import read_contents
-from jobs.restore.target_server.names import MAX_NAME_BYTES
 from jobs.runtime.request_limits import interactive_call
+from jobs.target.names import MAX_NAME_BYTES
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.tree import SchemaNode, TableNode, build_tree
 from pgbr.util.text import pluralize, quote_identifier

@@ -25,8 +25,8 @@ from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTex
 from jobs.access.roles import owner_label
 from jobs.catalog.encryption import require_key, source_recipients
 from jobs.models import BackupJob, Database, Upload
-from jobs.restore.target_server.names import name_problem
 from jobs.services import ServiceError
+from jobs.target.names import name_problem
 from pgbr.crypto import age
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import MANUAL, PGBR_OPTIONS, PRESETS, RESTORE_FIELDS, SELECTION_OPTIONS

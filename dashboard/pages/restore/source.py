@@ -20,7 +20,7 @@ from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
 from jobs.databases.conninfo import usable_conninfo
 from jobs.models import BackupJob, Database, Upload
-from jobs.models.history import BASE_BACKUPS, Proof
+from jobs.models.history import BASE_BACKUPS, DrillOutcome
 from jobs.models.scope_queries import explain_choice, preferred
 from pgbr.postgres.dump.scope import Scope
 
@@ -206,7 +206,7 @@ class Alternatives:
     @property
     def newest_tested(self) -> Alternative | None:
         """Return the newest backup that passed a restore drill and covers as much as the selected one."""
-        tested = [other for other in self._all if other.backup.proof == Proof.PROVEN]
+        tested = [other for other in self._all if other.backup.proof == DrillOutcome.PASSED]
         return next((other for other in tested if self._can_replace(other.backup)), None)
 
     @property

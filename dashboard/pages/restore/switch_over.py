@@ -12,9 +12,9 @@ from dashboard.pages.common.base import OwnedAdmin, current_user
 from dashboard.pages.common.views import USER_ERRORS, render_page, report_errors
 from jobs.models import MigrationJob
 from jobs.pitr.moved_databases import server_left_by
-from jobs.requests.switch_over import Login, RoleRefused, check_switch_over, switch_over
-from jobs.restore.undo_state import TargetJob
 from jobs.runtime.summaries import is_access_report
+from jobs.switch_over.operations import Login, RoleRefused, check_switch_over, switch_over
+from jobs.target.undo_state import TargetJob
 
 
 def switch_over_page(owner: OwnedAdmin[Any], request: HttpRequest, row: TargetJob) -> HttpResponseBase:

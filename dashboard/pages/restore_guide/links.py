@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 from django.urls import reverse
 
 from dashboard.pages.restore.source import MAX_QUERY_CHARS, SourceDisplay, repair_url
+from jobs.guide.proposal import Proposal
 from jobs.models import Database, PitrServer
 from jobs.pitr.servers import name_on_server
-from jobs.requests.guide.proposal import Proposal
 
 
 def form_url(

@@ -22,12 +22,12 @@ from dashboard.pages.restore_guide.links import form_url
 from dashboard.pages.row_history.forms import HistoryForm
 from jobs.access.roles import Role, has_role, visible_to
 from jobs.errors import ServiceError
+from jobs.guide.advice import advise
+from jobs.guide.proposal import Proposal, Situation
 from jobs.models import Database
 from jobs.pitr.servers import name_on_server
-from jobs.requests.guide.advice import advise
-from jobs.requests.guide.proposal import Proposal, Situation
-from jobs.requests.guide.replacement import add_replacement
 from jobs.requests.row_history import history_server
+from jobs.switch_over.replacement import add_replacement
 
 MAX_STEPS = 100
 HINTS = {

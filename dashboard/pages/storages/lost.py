@@ -12,8 +12,8 @@ from django.shortcuts import redirect
 from dashboard.pages.common.base import OwnedAdmin, current_user
 from dashboard.pages.common.confirm import Confirmation, confirm_action
 from dashboard.pages.common.views import report_errors
+from jobs import lost_storages as declaration
 from jobs.catalog.usable_copies import is_unseen
-from jobs.health import declaration
 from jobs.models import Storage
 from jobs.runtime.host_identity import home_name, host_of
 from pgbr.util.text import format_names

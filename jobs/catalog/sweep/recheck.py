@@ -22,7 +22,7 @@ from jobs.catalog.sweep import task
 from jobs.catalog.sweep.report import SweepReport
 from jobs.metadata.connections import release_connection
 from jobs.models import Storage
-from jobs.notifications.problems import longest_delay, notification_delay
+from jobs.models.notification import longest_delay, notification_delay
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.storage.base import StoreError
 from pgbr.storage.object_names import normalize_prefix

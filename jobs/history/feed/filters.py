@@ -8,7 +8,7 @@ from enum import StrEnum
 from uuid import UUID
 
 from jobs.kinds import JobKind
-from jobs.risks.unfinished import UNFINISHED
+from jobs.models.unfinished import UNFINISHED
 
 MAX_SEARCHED_ROWS = 10_000  # A text search covers this many of the newest rows of each kind.
 MIN_ID_PREFIX = 6  # The fewest hexadecimal digits that are treated as an id prefix.

@@ -26,7 +26,7 @@ from jobs.history.feed.filters import (
 )
 from jobs.kinds import MARKING_MODES, PITR_KEY, JobKind, find_kind
 from jobs.metadata.sql import fetch_rows
-from jobs.risks.unfinished import UNFINISHED, unfinished_sql
+from jobs.models.unfinished import UNFINISHED, unfinished_sql
 
 # Actions that are shown as the job they started, not as separate entries.
 JOB_ACTIONS = ["backup", "restore", "migrate", "run", "rerun"]

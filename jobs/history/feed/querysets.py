@@ -24,8 +24,8 @@ from jobs.history.feed.filters import (
 from jobs.history.feed.query import JOB_ACTIONS
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
+from jobs.models.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.queue.history import without_history
-from jobs.risks.unfinished import UNFINISHED, UNFINISHED_ROWS
 
 Row = TypeVar("Row", bound=Model)
 

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from jobs.models.pitr import BaseBackup, PitrServer, WalFile, WalGap
 from jobs.pitr.base_backup.lineage import kind_of, why_skipped
-from jobs.pitr.recovery.drill_state import is_tested
+from jobs.pitr.drill_state import is_tested
 from jobs.pitr.servers import older_servers
 from jobs.pitr.unsafe_incrementals import Flaw, flaws_of
 from jobs.pitr.windows import UnsafePeriod, Window, chains_of, complete_bases, merged_windows, unsafe_periods

@@ -15,7 +15,7 @@ from django.utils import timezone
 from jobs.models.pitr import CatalogNames, PitrServer
 from jobs.pitr.points.lost_rows import RowCounts
 from jobs.pitr.source.logins import Logins
-from jobs.restore.target_server.names import is_temporary_name
+from jobs.target.names import is_temporary_name
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed, LoginRefused, PgToolsError
 from pgbr.postgres.wal.catalog import Catalog, CatalogColumn, DatabaseRow, read_catalog

@@ -9,7 +9,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from jobs.models import MigrationJob, RestoreJob
 from jobs.models.pitr import PitrServer, RecoveryPoint
 from jobs.pitr.points.scrubs import is_scrub
-from jobs.restore.target_server.names import OWN_NAME, TEMPORARY_NAME, is_own_name
+from jobs.target.names import OWN_NAME, TEMPORARY_NAME, is_own_name
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal.tables import REPACK_NAME, REPACK_SCHEMA
 

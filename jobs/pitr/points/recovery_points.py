@@ -18,7 +18,7 @@ from jobs.models.pitr import CatalogNames, PitrServer, PointKind, RecoveryPoint
 from jobs.pitr.points.catalog_names import CatalogReader, DatabaseNames, save_databases
 from jobs.pitr.points.own_points import is_own, user_points
 from jobs.pitr.source.logins import Logins
-from jobs.restore.target_server.names import is_temporary_name
+from jobs.target.names import is_temporary_name
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.dumpfiles.patterns import name_pattern

@@ -9,8 +9,8 @@ from django.db.models.functions import Coalesce, Now
 
 from jobs.kinds import REFRESH
 from jobs.models import RestoreJob
-from jobs.restore.target_server.names import OWN_NAME, is_temporary_name
 from jobs.runtime.interface import JobFailed
+from jobs.target.names import OWN_NAME, is_temporary_name
 from pgbr.invocation import command
 
 

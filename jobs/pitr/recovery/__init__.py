@@ -1,4 +1,4 @@
-"""Point-in-time recoveries and their drills.
+"""Point-in-time recoveries. `jobs.drill.recovery` tests them.
 
 `jobs.pitr.recovery.processor.RecoveryProcessor.work` performs these steps:
 

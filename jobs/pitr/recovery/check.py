@@ -11,15 +11,15 @@ from jobs.databases.metadata_database import is_own_database, run_directly
 from jobs.restore.check import CheckResult, open_sessions
 from jobs.restore.default_mode import NEW_DATABASE, TABLES_IN_PLACE, default_mode
 from jobs.restore.preflight.compatibility import check_version
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.live_state import missing_rows_risks
 from jobs.restore.preflight.losses import Losses
 from jobs.restore.preflight.pg_cron import check_scheduler
 from jobs.restore.preflight.target_state import check_database, check_server
+from jobs.restore.protection import protection_reason
 from jobs.restore.sequence_check import check_sequences
 from jobs.restore.tables.later_rows import COUNTED_LATER, uncounted_finding
-from jobs.restore.target_server.protection import protection_reason
 from jobs.runtime.errors import masked_reason
+from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session

@@ -21,11 +21,11 @@ from jobs.pitr.recovery.temporary_server import explain_failure
 from jobs.queue.job import Job
 from jobs.restore.preflight.money import SOURCE_KEY
 from jobs.restore.processor import RestoreSource
-from jobs.restore.text_formats import MONETARY
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl, Stop
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.progress_writer import ByteMeter, report_progress
+from jobs.target.text_formats import MONETARY
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import decode_name, name_bytes
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed

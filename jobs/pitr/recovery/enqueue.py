@@ -28,7 +28,6 @@ from jobs.pitr.moved_databases import check_other_server
 from jobs.pitr.recovery.check import check_target
 from jobs.pitr.recovery.record import describe_request, recorded_target
 from jobs.pitr.recovery.server_requirements import check_needs, needs_of
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import default_targets, older_servers, require_superuser
 from jobs.pitr.unsafe_incrementals import flaw_of
 from jobs.pitr.wal import wal_files
@@ -36,15 +35,15 @@ from jobs.pitr.wal.upload_interval import extra_lag, request_upload
 from jobs.pitr.windows import RecoveryPlan, plan_recovery, usable_bases
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.restore.acceptance import require_checks
 from jobs.restore.check import CheckResult, add_queue_warning
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.held import find_holder
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import sort_by_severity
-from jobs.restore.target_server import names
-from jobs.risks.table import accepted_risks
+from jobs.runtime.acceptance import accepted_risks, require_checks
+from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import interactive_call
+from jobs.target import names
+from jobs.times import format_time
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import mode_problems

@@ -10,13 +10,13 @@ from django.db.models.functions import Now
 
 from jobs.errors import Conflict
 from jobs.models.pitr import PitrServer, WalGap
-from jobs.pitr.recovery.times import format_time, parse_bound, parse_time
 from jobs.pitr.servers import older_servers
 from jobs.pitr.source.source_access import EXPECTED_ERRORS, source_conninfo
 from jobs.pitr.wal.upload_interval import extra_lag, request_upload
 from jobs.pitr.wal.wal_files import live_files
 from jobs.pitr.windows import chains_of, merged_windows, unsafe_refusal, usable_bases
 from jobs.runtime import scratch
+from jobs.times import format_time, parse_bound, parse_time
 from pgbr.postgres.wal.receive import SourceIdentity, identify
 from pgbr.util.text import format_names
 

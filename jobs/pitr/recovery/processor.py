@@ -19,11 +19,11 @@ from jobs.queue.job import Job
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.processor import RestoreSource, restore_job
 from jobs.restore.request import RestoreRequest, parse_target
-from jobs.restore.target_server.destination import save_history
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
 from jobs.runtime.payload import missing_database_message
+from jobs.target.destination import save_history
+from jobs.target.lock import TargetLock
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.restore.flags import RestoreFlags

@@ -13,8 +13,8 @@ from jobs.errors import NotFound, ServiceError
 from jobs.models import PitrServer, RecoveryPoint, RestoreJob
 from jobs.pitr.points.recovery_points import find_point
 from jobs.queue.job import Job
-from jobs.restore.target_server.destination import save_history
 from jobs.runtime.control import JobControl
+from jobs.target.destination import save_history
 from pgbr.util.text import iso_time
 
 # Known once the replay has ended. `last_commit_at` stays None if no commit is known.

@@ -17,8 +17,8 @@ from jobs.pitr.recovery.server_requirements import FEATURES, needs_of
 from jobs.pitr.recovery.settings import preloaded_libraries
 from jobs.pitr.recovery.target import Route
 from jobs.pitr.recovery.temporary_server import TemporaryServer
-from jobs.restore.preflight.finding import Finding
 from jobs.runtime.control import JobControl
+from jobs.runtime.finding import Finding
 from jobs.runtime.programs import installed_builds
 from pgbr.postgres.known_bugs import REPLAY_DEADLOCKS, ReplayDeadlock
 from pgbr.postgres.servers import conda

@@ -17,7 +17,7 @@ from jobs.models.base import Queue
 from jobs.models.pitr import PitrServer
 from jobs.models.worker import UPKEEP
 from jobs.pitr.windows import complete_bases
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from jobs.runtime.programs import recovery_features
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import Session, decode_name, read_only_transaction

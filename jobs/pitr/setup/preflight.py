@@ -28,7 +28,7 @@ from jobs.pitr.setup.options import STORAGE_ADVICE, PitrSettings, default_storag
 from jobs.pitr.source import slot
 from jobs.pitr.source.source_facts import SourceFacts, read_facts
 from jobs.pitr.unsafe_incrementals import update_needed
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo

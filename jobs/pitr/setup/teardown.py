@@ -31,7 +31,7 @@ from jobs.models.pitr import BaseBackup, LargeTransaction, PitrServer, RecoveryP
 from jobs.pitr import moved_databases
 from jobs.pitr.base_backup.suspect_jobs import save_assessments
 from jobs.pitr.copies import second_copy
-from jobs.pitr.recovery.drill_state import automatic_drills, cancel_automatic_drills
+from jobs.pitr.drill_state import automatic_drills, cancel_automatic_drills
 from jobs.pitr.recovery.latest import store_held_wal
 from jobs.pitr.servers import (
     addresses_in,

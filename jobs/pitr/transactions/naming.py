@@ -15,7 +15,7 @@ from jobs.pitr.points.catalog_names import DatabaseNames
 from jobs.pitr.points.recovery_points import restore_periods
 from jobs.pitr.points.scrubs import refreshes_of
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
-from jobs.restore.target_server.names import is_temporary_name
+from jobs.target.names import is_temporary_name
 from pgbr.postgres.client.undo_names import TABLE_NAME, is_undo_table
 from pgbr.postgres.wal.indexer import RangeIndex
 from pgbr.postgres.wal.row_counts import RowChanges

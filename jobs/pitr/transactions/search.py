@@ -19,7 +19,6 @@ from jobs.metadata.sql import sanitize_text
 from jobs.models.pitr import CatalogNames, LargeTransaction, PitrServer, PointKind
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.latest import wait_until_stored
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.runs import TransactionRun, fold
 from jobs.pitr.transactions.scan import files_of, read_commits, scan_starts, span_of
@@ -35,6 +34,7 @@ from jobs.pitr.wal.large_transactions import LARGE_ROWS, MAX_PER_HOUR, large_tra
 from jobs.pitr.wal.wal_files import live_files
 from jobs.pitr.windows import Chain, chains_of, describe_windows, merged_windows
 from jobs.runtime.control import JobControl
+from jobs.times import format_time
 from pgbr.invocation import command
 from pgbr.postgres.wal.tables import MAX_FILES
 from pgbr.postgres.wal.walker import file_key

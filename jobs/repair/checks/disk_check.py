@@ -11,9 +11,9 @@ from jobs.repair.keys.truncations import truncated_tables
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.tables import queries, sequences
-from jobs.restore.tables.queries import Table
+from jobs.runtime.finding import Finding
+from jobs.target.tables import queries, sequences
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

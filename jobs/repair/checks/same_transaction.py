@@ -10,11 +10,11 @@ from dataclasses import replace
 from datetime import timedelta
 
 from jobs.models import LargeTransaction
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import Transaction
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period
+from jobs.times import format_time
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 
 

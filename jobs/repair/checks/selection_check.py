@@ -10,7 +10,6 @@ from django.contrib.auth.models import User
 
 from jobs.errors import InvalidValue, ServiceError
 from jobs.models import BackupJob
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import DroppedColumn
 from jobs.repair.checks.disk_check import check_whole_tables
 from jobs.repair.engine.tables import catalog
@@ -26,9 +25,10 @@ from jobs.repair.sources.from_backup.plan import describe_with_key, partition_ro
 from jobs.repair.sources.from_period.plan import plan_period
 from jobs.repair.sources.from_transaction.refusals import refuse_timescaledb
 from jobs.restore.check import open_for_check
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.tables import queries
+from jobs.runtime.finding import Finding
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
+from jobs.times import format_time
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import find_missing_rows

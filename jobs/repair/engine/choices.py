@@ -21,8 +21,8 @@ from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.column_names import find_in_table, find_qualified, names_in_table
 from jobs.repair.engine.tables.key_columns import named_references
 from jobs.repair.engine.tables.links import Links, read_links
-from jobs.restore.tables import queries
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags

@@ -64,14 +64,14 @@ from jobs.repair.engine.writing import columns
 from jobs.repair.engine.writing.locks import lock_out_writers
 from jobs.repair.engine.writing.rows import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
 from jobs.repair.engine.writing.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlocked
-from jobs.restore.tables import journal as journals
-from jobs.restore.tables import queries, sequences
-from jobs.restore.tables.batches import run_together
-from jobs.restore.tables.journal import Journal, SequencePosition
-from jobs.restore.tables.transaction import begin
 from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.risk_log import RiskLog
+from jobs.target.tables import journal as journals
+from jobs.target.tables import queries, sequences
+from jobs.target.tables.batches import run_together
+from jobs.target.tables.journal import Journal, SequencePosition
+from jobs.target.tables.transaction import begin
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names

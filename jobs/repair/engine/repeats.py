@@ -19,9 +19,9 @@ from jobs.errors import Conflict
 from jobs.models import DeletedRepair, PitrServer, RestoreJob
 from jobs.models.history import DRILL, PREVIEW, REPAIR, Status
 from jobs.pitr.recovery.skipped_relations import Table, tables_of
-from jobs.pitr.recovery.times import format_time
 from jobs.repair.engine.model.report import RepairReport
-from jobs.restore.undo_state import restore_options
+from jobs.target.undo_state import restore_options
+from jobs.times import format_time
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name

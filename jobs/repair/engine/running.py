@@ -18,13 +18,13 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import refuse_applied
 from jobs.repair.engine.tables.errors import error_without_values
 from jobs.restore.tables.in_place_restore import UNCHANGED, find_committed, undo_columns
-from jobs.restore.tables.transaction import LockTimeout
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.destination import save_history
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed
+from jobs.target import sessions
+from jobs.target.destination import save_history
+from jobs.target.lock import TargetLock
+from jobs.target.tables.transaction import LockTimeout
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags

@@ -17,9 +17,9 @@ from jobs.repair.keys.old_keys import OldKeys
 from jobs.repair.keys.sequence_log import SequenceLog, SetBack
 from jobs.repair.keys.truncations import Restored
 from jobs.repair.keys.verdict import ALL_KEYS, Facts, Range, Reason, Verdict, highest_position, passed_numbers
-from jobs.restore.tables import sequences
-from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.queries import Table
+from jobs.target.tables import sequences
+from jobs.target.tables.journal import SequencePosition
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

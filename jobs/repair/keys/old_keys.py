@@ -14,7 +14,7 @@ from jobs.repair.engine.staging.fit import live_tables
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.key_columns import SequenceColumn, named_references
-from jobs.restore.tables import queries
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 
 INTEGER = re.compile(rb"\A(-?[0-9]{1,19})(\.0*)?\Z")

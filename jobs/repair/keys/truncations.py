@@ -14,10 +14,10 @@ from jobs.models.history import Status
 from jobs.models.pitr import PointKind
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.record import recorded_target
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import server_covering
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Transactions
+from jobs.times import format_time
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 

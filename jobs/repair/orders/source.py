@@ -11,11 +11,11 @@ from typing import Any, ClassVar
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.pitr.recovery.record import describe_request, recorded_target
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import DroppedColumn, TransactionId
 from jobs.repair.engine.repeats import period_of, transactions_of
 from jobs.repair.selections.selection import RepairSelection
 from jobs.restore.enqueue import describe_backup
+from jobs.times import format_time
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names, iso_time, join_names
 

@@ -56,7 +56,7 @@ def put_filter(job_id: UUID, order: RepairOrder) -> None:
     """Store the order's conditions as they were typed."""
     if order.pending_selections or order.selection.where or order.selection.where_new:
         selections = [_typed_conditions(one) for one in (order.selection, *order.added_selections)]
-        _put(job_id, FILTER, 0, _seal_json({"selections": selections}))
+        _put(job_id, FILTER, 0, _encode_json({"selections": selections}))
 
 
 def load_filter(row: RestoreJob) -> Filter:
@@ -88,21 +88,21 @@ def put_values(job_id: UUID, report: RepairReport) -> None:
     """Store the row values in a job's report."""
     put_samples(job_id, report.samples, report.common_values)
     if report.notes:
-        _put(job_id, NOTES, 0, _seal_json(report.notes))
+        _put(job_id, NOTES, 0, _encode_json(report.notes))
     if report.nearby_values:
-        _put(job_id, NEARBY, 0, _seal_json([asdict(one) for one in report.nearby_values]))
+        _put(job_id, NEARBY, 0, _encode_json([asdict(one) for one in report.nearby_values]))
     if report.skipped_kept:
-        _put(job_id, SKIPPED, 0, _seal(as_csv(report.skipped)))
+        _put(job_id, SKIPPED, 0, _encode(as_csv(report.skipped)))
 
 
 def put_samples(job_id: UUID, samples: list[Sample], common_values: Sequence[CommonValue] = ()) -> None:
-    _put(job_id, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]))
+    _put(job_id, SAMPLES, 0, _encode_json([asdict(sample) for sample in samples]))
     if common_values:
-        _put(job_id, COMMON_VALUES, 0, _seal_json([asdict(value) for value in common_values]))
+        _put(job_id, COMMON_VALUES, 0, _encode_json([asdict(value) for value in common_values]))
 
 
 def put_origin(job_id: UUID, origin: Origin) -> None:
-    _put(job_id, ORIGIN, 0, _seal_json(asdict(origin)))
+    _put(job_id, ORIGIN, 0, _encode_json(asdict(origin)))
 
 
 def load_origin(row: RestoreJob) -> Origin | None:
@@ -143,7 +143,7 @@ def put_document(job_id: UUID, part: str, value: object) -> None:
     """Store JSON of any size as a new part. Call this in a transaction, so that nobody reads half of it."""
     data = json.dumps(value).encode()
     for number, start in enumerate(range(0, len(data), CHUNK_BYTES)):
-        _put(job_id, part, number, _seal(data[start : start + CHUNK_BYTES]))
+        _put(job_id, part, number, _encode(data[start : start + CHUNK_BYTES]))
 
 
 def delete_document(job_id: UUID, part: str) -> None:
@@ -153,7 +153,7 @@ def delete_document(job_id: UUID, part: str) -> None:
 def load_document(job_id: UUID, part: str) -> Any:
     """Return a part's JSON, or None if it is missing or has expired."""
     chunks = _unexpired().filter(job_id=job_id, part=part).order_by("number")
-    data = b"".join(map(_unseal, chunks))
+    data = b"".join(map(_decode, chunks))
     return json.loads(data) if data else None
 
 
@@ -167,14 +167,14 @@ def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
         with path.open("rb") as file:
             while data := file.read(CHUNK_BYTES):
                 control.check()
-                sealed = _seal(data)
-                if (total := total + len(sealed)) > MAX_STORED_BYTES:
+                encoded = _encode(data)
+                if (total := total + len(encoded)) > MAX_STORED_BYTES:
                     as_worker(job, control, _discard_changes, job.id)
                     return False
-                as_worker(job, control, _put, job.id, FILE_PREFIX + path.name, files[path.name], sealed)
+                as_worker(job, control, _put, job.id, FILE_PREFIX + path.name, files[path.name], encoded)
                 files[path.name] += 1
-    as_worker(job, control, _put, job.id, RELEASE, 0, _seal_json(__version__))
-    as_worker(job, control, _put, job.id, FILES, 0, _seal_json(files))
+    as_worker(job, control, _put, job.id, RELEASE, 0, _encode_json(__version__))
+    as_worker(job, control, _put, job.id, FILES, 0, _encode_json(files))
     return True
 
 
@@ -263,17 +263,17 @@ def _unexpired() -> QuerySet[RepairChunk]:
     return RepairChunk.objects.filter(expires_at__gt=Now())
 
 
-def _seal(data: bytes) -> str:
+def _encode(data: bytes) -> str:
     return encrypt(b64encode(zlib.compress(data, 1)).decode())
 
 
-def _seal_json(value: object) -> str:
-    return _seal(json.dumps(value).encode())
+def _encode_json(value: object) -> str:
+    return _encode(json.dumps(value).encode())
 
 
-def _put(job_id: UUID, part: str, number: int, sealed: str) -> None:
+def _put(job_id: UUID, part: str, number: int, encoded: str) -> None:
     expiry = _unexpired().filter(job_id=job_id).values_list("expires_at", flat=True).first()
-    values = {"sealed_data": sealed, "expires_at": expiry or Now() + LIFETIME}
+    values = {"sealed_data": encoded, "expires_at": expiry or Now() + LIFETIME}
     RepairChunk.objects.update_or_create(values, job_id=job_id, part=part, number=number)
 
 
@@ -283,8 +283,8 @@ def _discard_changes(job_id: UUID) -> None:
 
 def _load(job_id: UUID, part: str, number: int = 0) -> bytes | None:
     chunk = _unexpired().filter(job_id=job_id, part=part, number=number).first()
-    return _unseal(chunk) if chunk else None
+    return _decode(chunk) if chunk else None
 
 
-def _unseal(chunk: RepairChunk) -> bytes:
+def _decode(chunk: RepairChunk) -> bytes:
     return zlib.decompress(b64decode(decrypt(chunk.sealed_data, f"The data of job {chunk.job_id}")))

@@ -22,9 +22,9 @@ from jobs.repair.selections.selection import Condition, RepairSelection
 from jobs.repair.selections.staged_rows import StagedRows
 from jobs.repair.selections.table_patterns import match_tables
 from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import format_names, pluralize

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.column_names import Columns, find_qualified, tables_with
 from jobs.repair.selections.selection import Condition
-from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 

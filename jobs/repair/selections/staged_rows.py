@@ -12,8 +12,8 @@ from jobs.repair.engine.tables.column_mapping import rename_columns
 from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.compared_table import AS_TABLE_ADVICE, ComparedTable
 from jobs.restore.tables.in_place_restore import ScriptSource, create_staging_table, load_rows
-from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import columns_of
 from pgbr.postgres.dumpfiles.archive.entry import Entry

@@ -35,16 +35,16 @@ from jobs.restore.preflight.money import FormatCheck
 from jobs.restore.preflight.run import blocking_findings, check_backup
 from jobs.restore.processor import RestoreSource, open_source, stage_intact_copy
 from jobs.restore.tables.in_place_restore import script_source
-from jobs.restore.tables.transaction import Transaction
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.properties import source_properties
-from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets_for
 from jobs.runtime.progress_writer import report_progress
+from jobs.target import sessions
+from jobs.target.lock import TargetLock
+from jobs.target.properties import source_properties
+from jobs.target.settings_plan import SettingsPlan
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.dumpfiles.archive import limits
 from pgbr.postgres.dumpfiles.script.errors import Interrupted
 from pgbr.postgres.introspect.target import inspect_target

@@ -17,11 +17,11 @@ from jobs.restore.access_check.report import access_warnings
 from jobs.restore.access_check.risks import GAINED, LOST, as_damage, changed_access, wrong_access
 from jobs.restore.analyze import cancellable_session
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.target_server.destination import DestinationSpec
-from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.summaries import ACCESS_PREFIX
+from jobs.target.destination import DestinationSpec
+from jobs.target.settings_plan import SettingsPlan
 from pgbr.postgres.client.errors import PgToolsError, QueryFailed
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.toc import major_of

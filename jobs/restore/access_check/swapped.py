@@ -9,8 +9,8 @@ from jobs.restore.access_check.live import OWN_ROLES, add_database, read_access,
 from jobs.restore.access_check.model import DatabaseAccess
 from jobs.restore.access_check.report import access_warnings
 from jobs.restore.access_check.risks import changed_access
-from jobs.restore.target_server.lock import TargetLock
 from jobs.risks.found import FoundRisk
+from jobs.target.lock import TargetLock
 from pgbr.postgres.restore.flags import RestoreFlags
 
 

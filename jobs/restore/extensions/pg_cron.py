@@ -16,12 +16,12 @@ import psycopg
 from psycopg import sql
 
 from jobs.restore.extensions.usage import Extension
-from jobs.restore.steps_left import StepLeft
-from jobs.restore.target_server import create
-from jobs.restore.target_server.lock import TargetLock, find_database_oid, lock_key
-from jobs.restore.target_server.swap import Rename, swap_databases
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.steps_left import StepLeft
+from jobs.target import create
+from jobs.target.lock import TargetLock, find_database_oid, lock_key
+from jobs.target.swap import Rename, swap_databases
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.script.superuser import EXTENSION_REFUSED
 from pgbr.util.text import format_names, pluralize

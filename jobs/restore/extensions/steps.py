@@ -11,8 +11,8 @@ from functools import cache
 from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.extensions.pg_cron import PG_CRON, CronPlan
 from jobs.restore.extensions.timescaledb import TimescalePlan, TimescaleScript
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.interface import JobFailed
+from jobs.target.lock import TargetLock
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.sql_tokens import leading_tokens
 from pgbr.postgres.restore.flags import RestoreFlags

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 import psycopg
 
 from jobs.restore.extensions.usage import Extension
-from jobs.restore.steps_left import StepLeft
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.steps_left import StepLeft
+from jobs.target.lock import TargetLock
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.columns import columns_of
 from pgbr.postgres.dumpfiles.archive.relations import TABLES, RelationKey, Relations

@@ -7,7 +7,7 @@ from dataclasses import replace
 import psycopg
 
 from jobs.restore.plan import RestorePlan
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.column_versions import OPTION, has_column_versions

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from jobs.restore.preflight.finding import Finding, Forecast, LevelName
 from jobs.restore.preflight.manual_steps import check_manual_steps
 from jobs.restore.preflight.newer_versions import check_rejected_definitions
 from jobs.restore.preflight.superuser import check_archive, installed_extensions, skippable_extensions
+from jobs.runtime.finding import Finding, Forecast, LevelName
 from pgbr.postgres.client.errors import InvalidFlags, NoSuitableClient
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dumpfiles.archive.contents import Contents

@@ -9,9 +9,9 @@ from jobs.restore.extensions.steps import ExtensionSteps
 from jobs.restore.extensions.timescaledb import TIMESCALEDB, TimescalePlan
 from jobs.restore.extensions.usage import Source
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.pg_cron import SKIP_ADVICE, plan_pg_cron
 from jobs.restore.preflight.timescaledb import plan_timescaledb
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 

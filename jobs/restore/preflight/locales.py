@@ -9,8 +9,9 @@ from functools import cached_property
 
 import psycopg
 
-from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
-from jobs.restore.target_server.create import (
+from jobs.restore.replaced_locale import replacement_properties
+from jobs.runtime.finding import Finding, Forecast, LevelName, Unchecked
+from jobs.target.create import (
     BUILTIN_SINCE,
     LOCALE_EFFECT,
     PROVIDER_SINCE,
@@ -18,7 +19,6 @@ from jobs.restore.target_server.create import (
     normalize_locale,
     properties_of,
 )
-from jobs.restore.target_server.replaced_locale import replacement_properties
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.contents import Contents

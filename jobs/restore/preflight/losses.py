@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from jobs.restore.preflight.finding import Finding
+from jobs.runtime.finding import Finding
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import Inventory, qualified_name
 from pgbr.postgres.introspect.live_tables import LiveTable

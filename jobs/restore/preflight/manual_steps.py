@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
+from jobs.runtime.finding import Finding, Forecast, Shortfall
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.function_calls import (
     FunctionCalls,

@@ -9,9 +9,9 @@ from functools import cached_property
 from typing import Any
 
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
 from jobs.restore.role_sources import SourceRoles
 from jobs.risks.found import FoundRisk
+from jobs.runtime.finding import Finding, Forecast, Shortfall, Unchecked
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.introspect.server_roles import TargetRoles

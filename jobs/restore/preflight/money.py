@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
 from jobs.restore.preflight.locales import INSTALL, ServerLocales
-from jobs.restore.target_server.settings_plan import SettingsPlan
-from jobs.restore.text_formats import DOLLARS, MONETARY, TextFormats, computing_settings, uses_money
+from jobs.runtime.finding import Finding, Forecast, LevelName, Unchecked
+from jobs.target.settings_plan import SettingsPlan
+from jobs.target.text_formats import DOLLARS, MONETARY, TextFormats, computing_settings, uses_money
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.database_settings import DatabaseSettings, from_archive, from_manifest, read_settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from jobs.restore.preflight.finding import Finding, LevelName
+from jobs.runtime.finding import Finding, LevelName
 from pgbr.postgres.dumpfiles.archive.columns import column_options
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.entry import Entry

@@ -18,7 +18,7 @@ from jobs.restore.extensions.pg_cron import (
 )
 from jobs.restore.extensions.usage import Source
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall
+from jobs.runtime.finding import Finding, Forecast, Shortfall
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from jobs.restore.plan import RestorePlan
-from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.preflight.superuser import check_foreign
+from jobs.runtime.finding import Finding, Forecast
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.contents import Contents

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from jobs.catalog.artifact import BackupFile
 from jobs.restore.preflight.compatibility import check_client, check_contents, check_version
-from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.preflight.newer_versions import check_rejected_text
 from jobs.restore.preflight.target_state import check_database, check_server
+from jobs.runtime.finding import Finding, Forecast
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dump.standby import Standby

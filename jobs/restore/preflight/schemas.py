@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.target_server.schemas import undefined_schemas
+from jobs.runtime.finding import Finding
+from jobs.target.schemas import undefined_schemas
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.toc import Toc

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from jobs.restore.preflight.finding import Finding, Forecast
-from jobs.restore.target_server.settings_plan import SettingsPlan, merge
+from jobs.runtime.finding import Finding, Forecast
+from jobs.target.settings_plan import SettingsPlan, merge
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import Change, DatabaseSettings, changes, printable, read_settings
 from pgbr.postgres.introspect.target import TargetFacts

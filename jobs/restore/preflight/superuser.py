@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from jobs.restore.preflight.finding import Finding, Forecast
+from jobs.runtime.finding import Finding, Forecast
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.inventory import Inventory
 from pgbr.postgres.introspect.target import TargetFacts

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from jobs.restore.preflight.finding import Finding, Forecast, LevelName, Unchecked
 from jobs.restore.preflight.live_state import replication_risks
+from jobs.runtime.finding import Finding, Forecast, LevelName, Unchecked
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.versions import NEWEST_MAJOR, untested_version

@@ -14,7 +14,7 @@ from jobs.restore.extensions.timescaledb import (
 )
 from jobs.restore.extensions.usage import Source, Usage
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.restore.preflight.finding import Finding, Forecast
+from jobs.runtime.finding import Finding, Forecast
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.util.text import format_names

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from psycopg import sql
 
 from jobs.restore.refresh.trigger_code import normalize
-from jobs.restore.steps_left import StepLeft
+from jobs.runtime.steps_left import StepLeft
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
 

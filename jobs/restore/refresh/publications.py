@@ -11,11 +11,11 @@ from io import BytesIO
 import psycopg
 
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.tables.queries import SCHEMA_PUBLICATIONS_SINCE
-from jobs.restore.target_server.session_defaults import with_options
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets_for
+from jobs.target.session_defaults import with_options
+from jobs.target.tables.queries import SCHEMA_PUBLICATIONS_SINCE
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.client.programs.binaries import choose_toolset

@@ -22,13 +22,13 @@ from jobs.restore.refresh.script import (
     script_warnings,
 )
 from jobs.restore.refresh.triggers import TriggerGuard
-from jobs.restore.steps_left import note_unchecked
-from jobs.restore.target_server.create import owner_of
-from jobs.restore.target_server.settings_plan import SettingsPlan
-from jobs.restore.text_formats import set_for_session
 from jobs.risks.found import FoundRisk
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from jobs.runtime.steps_left import note_unchecked
+from jobs.target.create import owner_of
+from jobs.target.settings_plan import SettingsPlan
+from jobs.target.text_formats import set_for_session
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.database_settings import Settings
 from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.tables.journal import Journal, RestoredTable, Step
-from jobs.restore.tables.queries import RELATION, ExistingObjects
-from jobs.restore.target_server.names import MAX_NAME_BYTES
+from jobs.runtime.finding import Finding
+from jobs.target.names import MAX_NAME_BYTES
+from jobs.target.tables.journal import Journal, RestoredTable, Step
+from jobs.target.tables.queries import RELATION, ExistingObjects
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.sql_tokens import tokenize

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from jobs.restore.preflight.finding import Finding, Forecast, Shortfall, Unchecked
-from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import CREATED_IF_NEEDED, VIEWS, Recreation, describe
-from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import AffectedTables
 from jobs.risks.found import FoundRisk
+from jobs.runtime.finding import Finding, Forecast, Shortfall, Unchecked
+from jobs.target.tables.journal import Journal
+from jobs.target.tables.queries import Table
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
 from pgbr.postgres.dumpfiles.inventory import qualified_name

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 
 from psycopg import sql
 
-from jobs.restore.steps_left import StepLeft
-from jobs.restore.tables import queries, sequences
-from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.runtime.steps_left import StepLeft
+from jobs.target.tables import queries, sequences
+from jobs.target.tables.journal import Journal, SequencePosition
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import Relations
 from pgbr.postgres.dumpfiles.archive.toc import Toc

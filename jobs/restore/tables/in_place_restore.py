@@ -23,21 +23,22 @@ from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.owners import Owners
 from jobs.restore.preflight.losses import Losses, loss_warnings
-from jobs.restore.tables import journal, later_rows
+from jobs.restore.tables import later_rows
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
-from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.free_sequences import sequences_left_behind
-from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.large_objects import missing_large_objects
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.tables.row_exchange import SwitchResult, switch
-from jobs.restore.tables.transaction import LockTimeout, Transaction, begin, translate_server_errors
-from jobs.restore.target_server import sessions
-from jobs.restore.target_server.destination import save_history
-from jobs.restore.target_server.lock import TargetLock
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
 from jobs.runtime.risk_log import RiskStop
+from jobs.target import sessions
+from jobs.target.destination import save_history
+from jobs.target.lock import TargetLock
+from jobs.target.tables import journal
+from jobs.target.tables.foreign_keys import ForeignKeyConflict
+from jobs.target.tables.journal import Journal, Step, create_schema
+from jobs.target.tables.transaction import LockTimeout, Transaction, begin, translate_server_errors
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of

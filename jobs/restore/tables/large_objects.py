@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 from psycopg import sql
 
-from jobs.restore.steps_left import StepLeft
-from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.runtime.steps_left import StepLeft
+from jobs.target.tables.journal import Journal
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.toc import LARGE_OBJECTS, Toc
 from pgbr.postgres.dumpfiles.inventory import qualified_name

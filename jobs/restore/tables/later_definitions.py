@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from jobs.restore.tables import queries
 from jobs.risks.found import FoundRisk
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names

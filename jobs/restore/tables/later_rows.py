@@ -8,10 +8,10 @@ from dataclasses import dataclass
 import psycopg
 from psycopg import sql
 
-from jobs.restore.preflight.finding import LaterRows
-from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.runtime.finding import LaterRows
+from jobs.target.tables.journal import Journal
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

@@ -7,7 +7,7 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
-from jobs.restore.tables.queries import OWNED, RELATION, ExistingObjects
+from jobs.target.tables.queries import OWNED, RELATION, ExistingObjects
 from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import (

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 import psycopg
 from psycopg import sql
 
-from jobs.restore.tables import queries
-from jobs.restore.tables.foreign_keys import ForeignKey
-from jobs.restore.tables.journal import RestoredTable
-from jobs.restore.tables.queries import LiveColumn, Table
+from jobs.target.tables import queries
+from jobs.target.tables.foreign_keys import ForeignKey
+from jobs.target.tables.journal import RestoredTable
+from jobs.target.tables.queries import LiveColumn, Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 

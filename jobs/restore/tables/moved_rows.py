@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 
 from psycopg import sql
 
-from jobs.restore.tables import queries
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.risks.found import FoundRisk
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

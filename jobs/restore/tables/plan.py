@@ -8,17 +8,18 @@ from dataclasses import dataclass, field, replace
 
 from psycopg import sql
 
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.tables import as_table, findings, queries, sequences
-from jobs.restore.tables.exclusions import Exclusion, plan_exclusions
-from jobs.restore.tables.journal import Journal, RestoredTable, Step
+from jobs.restore.tables import as_table, findings
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
 from jobs.restore.tables.move_rows import LiveTable
-from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
 from jobs.restore.tables.reused_keys import Link
 from jobs.restore.tables.row_exchange import AffectedTables
 from jobs.restore.tables.trigger_risks import trigger_risks
-from jobs.restore.tables.triggers import check_repack, check_triggers
+from jobs.runtime.finding import Finding
+from jobs.target.tables import queries, sequences
+from jobs.target.tables.exclusions import Exclusion, plan_exclusions
+from jobs.target.tables.journal import Journal, RestoredTable, Step
+from jobs.target.tables.queries import RELATION, ExistingObjects, Table
+from jobs.target.tables.triggers import check_repack, check_triggers
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.columns import column_differences, columns_of

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 
 from psycopg import sql
 
-from jobs.restore.tables import foreign_keys, queries, sequences
-from jobs.restore.tables.journal import Journal, SequencePosition
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.risks.found import FoundRisk
+from jobs.target.tables import foreign_keys, queries, sequences
+from jobs.target.tables.journal import Journal, SequencePosition
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name

@@ -15,21 +15,22 @@ from dataclasses import dataclass, replace
 
 from psycopg import errors, sql
 
-from jobs.restore.tables import foreign_keys, journal, kept_access, move_rows, queries, sequences
-from jobs.restore.tables.batches import run_together
-from jobs.restore.tables.exclusions import add_exclusions
-from jobs.restore.tables.foreign_keys import ForeignKey
-from jobs.restore.tables.journal import Journal, RestoredTable, Step
+from jobs.restore.tables import move_rows
 from jobs.restore.tables.later_definitions import lost_definition_risks, read_definitions
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.moved_rows import doubled_row_risks, lost_partition_risks
-from jobs.restore.tables.queries import Table
 from jobs.restore.tables.reused_keys import Link, reused_key_risks, rewound_sequences
-from jobs.restore.tables.subscribers import subscriber_risks
-from jobs.restore.tables.transaction import LockTimeout, Transaction
-from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.risk_log import RiskLog
+from jobs.target.tables import foreign_keys, journal, kept_access, queries, sequences
+from jobs.target.tables.batches import run_together
+from jobs.target.tables.exclusions import add_exclusions
+from jobs.target.tables.foreign_keys import ForeignKey
+from jobs.target.tables.journal import Journal, RestoredTable, Step
+from jobs.target.tables.queries import Table
+from jobs.target.tables.subscribers import subscriber_risks
+from jobs.target.tables.transaction import LockTimeout, Transaction
+from jobs.target.tables.triggers import refuse_during_repack
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import column_differences
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
-from jobs.restore.tables.trigger_writes import Trigger, read_triggers
 from jobs.risks.found import FoundRisk
+from jobs.target.tables import queries
+from jobs.target.tables.queries import Table
+from jobs.target.tables.trigger_writes import Trigger, read_triggers
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
 

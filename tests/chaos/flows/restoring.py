@@ -9,7 +9,7 @@ from jobs.catalog.storages import store_for
 from jobs.catalog.uploads import store as uploads_store
 from jobs.models import BackupCopy, Database, MigrationJob, RestoreJob, Upload
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
-from jobs.restore.undo_state import TargetJob
+from jobs.target.undo_state import TargetJob
 from jobs.undo.operations import delete_job, drop_previous, redo, undo
 from tests.chaos.flows.scene import Act, Scene, a_backup, any_of, fresh_name, make_empty
 

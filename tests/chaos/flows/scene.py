@@ -19,7 +19,7 @@ from psycopg import sql
 
 from jobs.access.secrets import encrypt
 from jobs.models import BackupJob, Database
-from jobs.restore.undo_state import TargetJob
+from jobs.target.undo_state import TargetJob
 from tests import servers
 from tests.chaos.ledger import Source
 from tests.chaos.servers import Server

@@ -15,7 +15,7 @@ import psycopg
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, TimelineLine
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
-from jobs.restore.undo_state import TargetJob
+from jobs.target.undo_state import TargetJob
 from jobs.undo.operations import drop_previous
 from jobs.undo.reconcile import reconcile_interrupted_undos
 from tests.chaos.flows.scene import Scene, drop

@@ -27,10 +27,10 @@ from pytest_django.fixtures import Settings
 
 from dashboard.accounts import login, second_factor, sessions
 from dashboard.accounts.login_link import create_login_link
+from dashboard.health.doctor.keys import check_keys
 from dashboard.pages.activity.entries import describe_event
 from jobs.access import teams, tokens
 from jobs.access.secrets import reencrypt_all
-from jobs.health.doctor.keys import check_keys
 from jobs.models import ActivityEvent, Database, SecondFactor
 from tests.abuse.addresses import UNUSED_UUID, patterns
 from tests.at_once import at_once

@@ -41,7 +41,7 @@ def test_doctor_passes_on_a_healthy_instance(call: Call, shop: str) -> None:
 def test_doctor_warns_of_missing_security_fixes_but_exits_with_0(
     call: Call, shop: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jobs.health.doctor.host.FIXED_IN", {17: 99})
+    monkeypatch.setattr("dashboard.health.doctor.host.FIXED_IN", {17: 99})
     said = call("doctor", "--json")
 
     assert (said.code, found(said, "security fixes")["status"]) == (0, "warning")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jobs.health.doctor.connectivity import check_storages
+from dashboard.health.doctor.connectivity import check_storages
 from jobs.models import BackupJob, Storage
 from jobs.services import enqueue_backup
 from pgbr.crypto import age

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from dashboard.health.doctor.ssh import sftp_advice
 from dashboard.management.results import format_warning
 from dashboard.management.ssh_options import suggest_key_line
-from jobs.health.doctor.ssh import sftp_advice
 from jobs.models import Database, Storage
 from pgbr.postgres.client.errors import TunnelFailed, TunnelNotAuthorized
 from pgbr.storage.base import StoreError

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import pytest
 
-from jobs.health.problems import live_workers
+from dashboard.health.problems import live_workers
 from jobs.models import BackupJob, QueuedJob
 from tests.conftest import StartWorker
 from tests.dashboard.management.conftest import Call

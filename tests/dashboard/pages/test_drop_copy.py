@@ -15,8 +15,8 @@ from django.urls import reverse
 from jobs.access.secrets import encrypt
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob
 from jobs.queue.claim import claim
-from jobs.requests.switch_over import switch_over
-from jobs.restore.undo_state import TargetJob
+from jobs.switch_over.operations import switch_over
+from jobs.target.undo_state import TargetJob
 from jobs.worker.runner import JobRun
 from tests import servers
 from tests.dashboard.management.conftest import Call, call

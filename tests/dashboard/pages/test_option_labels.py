@@ -112,7 +112,7 @@ def test_every_control_that_replaces_a_command_exists() -> None:
         *root.glob("templates/**/*.html"),
         *root.glob("dashboard/pages/**/*.py"),
         *root.glob("dashboard/resources/*.py"),
-        root / "jobs/health/problem_kinds.py",
+        root / "dashboard/health/problem_kinds.py",
         root / "jobs/pitr/setup/options.py",
     ]
     source = "".join(path.read_text() for path in paths if path.name != "command_controls.py")

@@ -3,8 +3,8 @@
 import psycopg
 import pytest
 
+from dashboard.health.problems import roles_without_worker, worker_states
 from jobs.databases import registration
-from jobs.health.problems import roles_without_worker, worker_states
 from jobs.models.base import Queue
 from tests.conftest import FAILED
 from tests.documents.transcripts import Transcript

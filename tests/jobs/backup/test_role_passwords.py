@@ -8,12 +8,12 @@ import psycopg
 import pytest
 from django.urls import reverse
 
+from dashboard.health.doctor.connectivity import check_storages
 from dashboard.management.results import format_result
 from jobs.catalog.encryption import set_encryption
-from jobs.health.doctor.connectivity import check_storages
 from jobs.history.listing import find_job
 from jobs.models import BackupJob
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from pgbr.crypto import age
 from pgbr.postgres.introspect import server as introspection
 from tests import servers

@@ -9,12 +9,12 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
+from dashboard.health.doctor.run import run_checks
 from jobs.backup import processor
 from jobs.backup.dump import Dump
-from jobs.health.doctor.run import run_checks
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, RestoreJob
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from pgbr.postgres import known_bugs
 from pgbr.postgres.dump.options import PRESETS
 from schedules import services

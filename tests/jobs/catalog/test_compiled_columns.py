@@ -5,9 +5,9 @@ from datetime import datetime
 import pytest
 from django.db.models import Exists, OuterRef, Value
 
-from dashboard.monitoring.overview import databases
+from dashboard.health import database_rows as databases
+from dashboard.health import protection
 from jobs.catalog import compiled_columns as compiled
-from jobs.health import protection
 from jobs.models import BackupJob, Database
 from schedules import health
 

@@ -10,12 +10,12 @@ from botocore.exceptions import ClientError
 from django.contrib.auth.models import User
 from django.urls import reverse
 
+from dashboard.health.doctor.leftovers import check_leftovers
 from jobs.catalog.deletion import _lock_newest_retained
 from jobs.catalog.download import open_store, probe_storage
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.catalog.trash import delete_permanently
-from jobs.health.doctor.leftovers import check_leftovers
 from jobs.models import BackupCopy, BackupJob, Storage
 from pgbr.storage.base import ObjectHidden, ObjectMissing, StoreError
 from pgbr.storage.s3 import client

@@ -10,11 +10,11 @@ import pytest
 from django.contrib.auth.models import User
 from django.urls import reverse
 
+from dashboard.health.doctor.connectivity import check_storages
+from dashboard.health.doctor.run import check_problems
 from jobs.catalog.storages import NO_DEFAULT, default_storage, store_for, sync_from_settings
 from jobs.catalog.uploads.store import receive_upload
 from jobs.errors import ServiceError
-from jobs.health.doctor.connectivity import check_storages
-from jobs.health.doctor.run import check_problems
 from jobs.models import Database, PitrServer, QueuedJob, Storage
 from pgbr.storage.base import StoreError
 from schedules import services

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from pytest_django.fixtures import Settings
 
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from pgbr.postgres.servers import conda, server_tools
 from tests.jobs.backup.conftest import MakeSource
 from tests.jobs.drill.conftest import Drills
@@ -86,5 +86,5 @@ def test_drill_passes_with_gaps_if_an_extensions_library_fails_to_load(
     settings.PGTOOLS_FOLDER, settings.PGBR_PG_BIN = copy.parent, []
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
     row = drills.take(backup)
-    assert (row.status, row.error, row.proof) == ("completed", None, Proof.PARTLY)
+    assert (row.status, row.error, row.proof) == ("completed", None, DrillOutcome.WITH_GAPS)
     assert extension in str(row.warnings)

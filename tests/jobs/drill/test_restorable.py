@@ -9,7 +9,7 @@ import pytest
 from psycopg import sql
 
 from jobs.migrate.enqueue import MigrationOrder
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from pgbr.postgres.dumpfiles.archive import contents, large_objects, tar, toc
 from pgbr.postgres.dumpfiles.script import buffer
 from tests import servers
@@ -99,7 +99,7 @@ def test_latin_1_names_in_a_sql_ascii_database_survive_drill_restore_and_migrati
             assert session.execute(LATIN_1_CHECK).fetchall() == [(1, True, True)]
 
     backup = drills.backup(source)
-    assert completed(drills.take(backup)).proof == Proof.PROVEN
+    assert completed(drills.take(backup)).proof == DrillOutcome.PASSED
     name, moved = restores.name(), restores.name()
     target = restores.at(server, name, servers.SUPERUSER)
     assert_restored(restores.take(target, backup, "new", name), name)

@@ -17,8 +17,8 @@ from jobs.models import MigrationJob
 from jobs.queue.cancel import cancel
 from jobs.queue.reap import reap_dead_worker
 from jobs.restore import analyze
-from jobs.restore.target_server import settings
 from jobs.runtime.control import Stop
+from jobs.target import settings
 from tests import servers
 from tests.jobs.backup.conftest import MakeSource, Source
 from tests.jobs.migrate.moves import PARALLEL, TABLES, before, connect, execute

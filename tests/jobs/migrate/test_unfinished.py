@@ -18,11 +18,11 @@ from jobs.history.feed.filters import FeedFilter
 from jobs.history.feed.querysets import select_matching
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import MigrationJob, Notification, NotificationTarget, RestoreJob
+from jobs.models.unfinished import UNFINISHED_ROWS, unfinished_sql
 from jobs.notifications import outbox
 from jobs.queue import notify
 from jobs.requests.approval import check_order
 from jobs.restore import apply
-from jobs.risks.unfinished import UNFINISHED_ROWS, unfinished_sql
 from tests import servers
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call

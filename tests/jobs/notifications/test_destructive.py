@@ -23,9 +23,9 @@ from jobs.access.secrets import decrypt, encrypt, reencrypt_all
 from jobs.catalog import trash
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage
-from jobs.health.declaration import declare_lost
 from jobs.history.bulk_delete import DeletionSelection, delete_selection
 from jobs.history.wipe import delete_account_data
+from jobs.lost_storages import declare_lost
 from jobs.models import ActivityEvent, BackupJob, Database, DestructiveNotice, PitrServer, Storage
 from jobs.notifications import outbox
 from jobs.notifications.message import new_secret

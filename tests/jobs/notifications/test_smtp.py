@@ -12,10 +12,10 @@ import pytest
 from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
+from dashboard.health.doctor.run import run_checks
 from jobs.access.secrets import encrypt
-from jobs.health.doctor.run import run_checks
 from jobs.notifications import channel_settings
-from jobs.restore.preflight.finding import Finding, Level
+from jobs.runtime.finding import Finding, Level
 from pgbr import env
 from pgbr.util.http import RequestFailed, RequestTimeout
 from tests.jobs.notifications.conftest import MakeTarget

@@ -7,8 +7,8 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.databases.registration import register
+from jobs.drill.recovery import processor as drill_processor
 from jobs.models import Database
-from jobs.pitr.recovery import drill_processor
 from tests.jobs.pitr import sources
 from tests.servers import APP, TestServer
 

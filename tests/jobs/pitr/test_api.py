@@ -8,8 +8,8 @@ from django.test import Client
 
 from dashboard.api import pitr_schemas
 from dashboard.api.schemas import Job
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.models import PitrServer, QueuedJob, RestoreJob
-from jobs.pitr.recovery.drill import request_pitr_drill
 from tests.dashboard.api.conftest import client_for, refusal
 from tests.jobs.pitr.base_backups import query
 from tests.jobs.pitr.recorded import record_drop, recorded_server

@@ -8,19 +8,20 @@ from django.db import connection
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.health.detectors.pitr import status_with_problems
+from dashboard.health.doctor.pitr_servers import check_pitr
 from jobs.catalog.encryption import set_encryption
 from jobs.databases.registration import register
-from jobs.health.doctor.pitr_servers import check_pitr
+from jobs.drill.recovery import processor as drill_processor
+from jobs.drill.recovery.enqueue import enqueue_pitr_drill
 from jobs.models import BackupCopy, BaseBackup, PitrServer, QueuedJob, RestoreJob, WalFile, WalTimeline
 from jobs.models.base import Queue
-from jobs.pitr.monitoring.problems import status_with_problems
-from jobs.pitr.recovery import drill_processor, drill_state
-from jobs.pitr.recovery.drill import enqueue_pitr_drill
+from jobs.pitr import drill_state
 from jobs.pitr.setup import teardown
 from jobs.pitr.windows import chains_of
 from jobs.queue.enqueue import enqueue
-from jobs.restore.preflight.finding import Level
 from jobs.runtime.control import Stop
+from jobs.runtime.finding import Level
 from schedules.pitr_schedules import fire_due
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.importing import RECIPIENT

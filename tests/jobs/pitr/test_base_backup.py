@@ -26,10 +26,10 @@ from jobs.pitr.base_backup import source as source_module
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
 from jobs.pitr.base_backup.manifest import parse_base_manifest
 from jobs.queue.reap import reap_dead_worker
-from jobs.restore.target_server.lock import find_database_oid
-from jobs.restore.target_server.swap import Rename, swap_databases
 from jobs.runtime.control import Stop
 from jobs.runtime.progress_writer import ByteMeter
+from jobs.target.lock import find_database_oid
+from jobs.target.swap import Rename, swap_databases
 from pgbr.crypto import age
 from pgbr.postgres.wal.lsn import format_lsn, parse_lsn
 from pgbr.storage.base import StoreError

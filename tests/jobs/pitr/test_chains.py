@@ -7,6 +7,7 @@ from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.health.detectors.pitr import Kind, problems_of
 from jobs.access.secrets import encrypt
 from jobs.catalog import trash
 from jobs.catalog.deletion import delete_due
@@ -19,7 +20,6 @@ from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.pitr import BaseBackup, IncrementalBasis, PitrServer, WalFile
 from jobs.pitr.base_backup import lineage
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup, request_base_backup
-from jobs.pitr.monitoring.problems import Kind, problems_of
 from jobs.pitr.recovery.enqueue import require_keys
 from jobs.pitr.retention import prune
 from jobs.pitr.setup.options import PitrSettings

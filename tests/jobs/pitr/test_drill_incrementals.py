@@ -6,10 +6,10 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.health.detectors.pitr import problems_of
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.drill.summary import describe_comparison
 from jobs.models import BaseBackup, PitrServer, WalFile
-from jobs.pitr.monitoring.problems import problems_of
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.pitr.windows import plan_recovery
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import damage, stored

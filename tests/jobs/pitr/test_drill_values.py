@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+from dashboard.health.detectors.pitr import status_with_problems
+from jobs.drill.recovery import sample as drill_load
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.drill.summary import describe_comparison
-from jobs.pitr.monitoring.problems import status_with_problems
-from jobs.pitr.recovery import drill_load
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.restore.preflight.money import FormatCheck
 from pgbr.postgres.dumpfiles.archive import sample
 from pgbr.postgres.servers import server_tools
@@ -135,7 +135,7 @@ def test_pitr_drill_passes_with_gaps_and_names_tables_and_locales_it_cannot_test
         found = take_sample(*arguments)
         return replace(found, settings=found.settings | {"lc_monetary": "xx_XX.UTF-8"})
 
-    monkeypatch.setattr("jobs.pitr.recovery.drill_processor.take_sample", with_unknown_locale)
+    monkeypatch.setattr("jobs.drill.recovery.processor.take_sample", with_unknown_locale)
 
     row = drill(shop)
 

@@ -8,13 +8,13 @@ import pytest
 from django.conf import settings
 from django.db.models import F
 
+from dashboard.health.detectors.pitr import problems_of
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import store_for
+from jobs.drill.recovery import processor as drill_processor
+from jobs.drill.recovery.enqueue import enqueue_pitr_drill, request_pitr_drill
 from jobs.errors import Conflict, Forbidden
 from jobs.models import QueuedJob, WalFile
-from jobs.pitr.monitoring.problems import problems_of
-from jobs.pitr.recovery import drill_processor
-from jobs.pitr.recovery.drill import enqueue_pitr_drill, request_pitr_drill
 from jobs.services import rerun_job
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.importing import RECIPIENT

@@ -14,6 +14,9 @@ from jobs.access.roles import Role, set_role
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage
 from jobs.databases.registration import register
+from jobs.guide.advice import advise
+from jobs.guide.evidence import recent_incidents
+from jobs.guide.proposal import Situation
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -25,9 +28,6 @@ from jobs.models import (
     RestoreJob,
 )
 from jobs.pitr.servers import addresses_of, join_addresses
-from jobs.requests.guide.advice import advise
-from jobs.requests.guide.evidence import recent_incidents
-from jobs.requests.guide.proposal import Situation
 from pgbr.postgres.fingerprint import Fingerprint, Listing
 from pgbr.postgres.options import NEEDS_NEW_WORKER
 from pgbr.postgres.servers.free_port import free_port

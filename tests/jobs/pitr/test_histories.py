@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 import psycopg
 import pytest
 
+from dashboard.health.detectors.pitr import problems_of
 from dashboard.resources.databases import DATABASES
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage
@@ -16,7 +17,6 @@ from jobs.models import BackupJob
 from jobs.models.pitr import BaseBackup, PitrServer, WalFile, WalGap
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
 from jobs.pitr.importing.importer import import_servers
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.setup.enable import PitrSettings, disable, enable
 from jobs.pitr.windows import windows_of
 from pgbr.crypto import age

@@ -6,12 +6,12 @@ import pytest
 from django.utils import timezone
 
 from jobs.alarms.incidents import find_incidents
+from jobs.guide.advice import advise
+from jobs.guide.proposal import Situation
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.repair.engine.model.report import RepairReport, TableReport
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import Period, State, Transactions
-from jobs.requests.guide.advice import advise
-from jobs.requests.guide.proposal import Situation
 from tests.jobs.pitr.test_guide import NAME, delete, drop
 from tests.jobs.pitr.test_guide import server as server
 from tests.jobs.pitr.test_guide import shop as shop

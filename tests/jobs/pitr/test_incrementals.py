@@ -4,10 +4,10 @@ import shutil
 
 import pytest
 
+from dashboard.health.detectors.pitr import problems_of
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.databases.registration import register
 from jobs.pitr.base_backup.lineage import SUMMARIZE_SQL
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.retention import prune
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import stored

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from jobs.catalog.sweep.task import sweep_storage
-from jobs.health.declaration import declare_lost
+from jobs.lost_storages import declare_lost
 from jobs.models import BackupJob, Storage, WalFile, WalGap
 from jobs.pitr.importing.importer import import_servers
 from pgbr.storage.base import StoreError

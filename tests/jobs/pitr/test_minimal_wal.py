@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
+from dashboard.health.detectors.pitr import Kind, problems_of
 from jobs.models.pitr import WalGap
-from jobs.pitr.monitoring.problems import Kind, problems_of
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.pitr.setup.enable import disable
 from jobs.pitr.source import slot

@@ -8,12 +8,12 @@ from django.db.models.functions import Now
 from django.test import Client
 from django.utils import timezone
 
+from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.doctor.pitr_servers import check_pitr
+from dashboard.health.pitr_detectors import server_path
 from dashboard.monitoring.metrics import collect_metrics
-from jobs.health.doctor.pitr_servers import check_pitr
-from jobs.health.pitr_detectors import server_path
 from jobs.models import BackupCopy, LastingTrouble, Notification, PitrServer, QueuedJob, RestoreJob, WalGap
-from jobs.pitr.monitoring.problems import problems_of
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from tests.alerts import pitr_alerts
 from tests.dashboard.api.conftest import client_for
 from tests.jobs.notifications.conftest import collect_notifications, make_target, sink

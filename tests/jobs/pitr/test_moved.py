@@ -6,13 +6,13 @@ import shlex
 import pytest
 from django.urls import reverse
 
+from dashboard.health.doctor.pitr_servers import check_pitr
+from dashboard.health.pitr_detectors import server_path
 from dashboard.resources.databases import DATABASES
-from jobs.health.doctor.pitr_servers import check_pitr
-from jobs.health.pitr_detectors import server_path
 from jobs.models import PitrServer
 from jobs.pitr.setup.enable import PitrSettings
 from jobs.pitr.windows import windows_of
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from schedules.pitr_schedules import enable_pitr
 from tests.alerts import pitr_alerts
 from tests.dashboard.api.conftest import client_for

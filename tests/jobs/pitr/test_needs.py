@@ -11,11 +11,11 @@ import psycopg
 import pytest
 from django.utils import timezone
 
-from jobs.health.doctor.pitr_servers import check_pitr
+from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.doctor.pitr_servers import check_pitr
 from jobs.models import BackupJob, PitrServer, WorkerProcess
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from jobs.runtime.programs import recovery_programs
 from jobs.worker.registry import host_facts
 from pgbr.postgres.servers import server_tools

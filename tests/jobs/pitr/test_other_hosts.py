@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 from django.db.models.functions import Now
 
+from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_detectors import server_path
 from jobs.databases.registration import register
-from jobs.health.pitr_detectors import server_path
 from jobs.models import PitrServer, WalFile, WalGap
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.setup import other_hosts
 from jobs.pitr.setup.enable import PitrSettings, enable
 from jobs.pitr.setup.teardown import finish_teardowns

@@ -11,7 +11,7 @@ from django.utils import timezone
 from jobs.models import LargeTransaction, RecoveryPoint, RestoreJob
 from jobs.pitr.points.recovery_points import list_points
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
-from jobs.restore.target_server.names import temporary_database_name
+from jobs.target.names import temporary_database_name
 from jobs.undo import operations
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.recorded import recorded_server

@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from jobs.models import RecoveryPoint, RestoreJob
-from jobs.restore.target_server.names import temporary_database_name
+from jobs.target.names import temporary_database_name
 from jobs.undo.operations import undo
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.indexing import MAJORS

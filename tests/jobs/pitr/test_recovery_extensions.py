@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.pitr.recovery import processor
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.runtime import scratch
 from pgbr.postgres.servers import conda, locales, server_tools
 from tests import add_ons, servers

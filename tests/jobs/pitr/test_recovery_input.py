@@ -7,10 +7,11 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from jobs import times
 from jobs.errors import ServiceError
-from jobs.pitr.recovery import times, unpack
-from jobs.pitr.recovery.times import format_time, parse_bound, parse_time
+from jobs.pitr.recovery import unpack
 from jobs.runtime.interface import JobFailed
+from jobs.times import format_time, parse_bound, parse_time
 from pgbr.postgres.client.errors import CorruptArchive
 
 MOMENT = datetime(2025, 3, 1, 8, 30, 5, 250000, UTC)

@@ -5,9 +5,9 @@ import re
 import pytest
 from django.urls import reverse
 
+from jobs.guide.advice import advise
+from jobs.guide.proposal import Situation
 from jobs.models import ActivityEvent, LargeTransaction, RoutineRule
-from jobs.requests.guide.advice import advise
-from jobs.requests.guide.proposal import Situation
 from tests.abuse.pages import Page
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser

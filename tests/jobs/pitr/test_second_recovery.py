@@ -9,7 +9,7 @@ import pytest
 from jobs.catalog.copier import task as copier
 from jobs.catalog.encryption import set_encryption
 from jobs.databases.registration import register
-from jobs.health.declaration import declare_lost
+from jobs.lost_storages import declare_lost
 from jobs.models import BackupJob, Database, PitrServer, Storage
 from jobs.pitr.copies.second_copy import copy_due
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery

@@ -12,17 +12,17 @@ from django.db.models import F
 from django.db.models.functions import Now
 from django.test import override_settings
 
+from dashboard.health.detectors.pitr import Kind, problems_of, status_with_problems
 from jobs.catalog import deletion
 from jobs.catalog.copier import task as copier
 from jobs.catalog.storage_rules import delete_storage
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.errors import Conflict, InvalidValue
-from jobs.health.declaration import declare_lost
+from jobs.lost_storages import declare_lost
 from jobs.models import BackupCopy, BackupJob, PitrServer, RecoveryPoint, Storage, WalFile, WalGap
 from jobs.models.pitr import SecondCopy
 from jobs.pitr.copies.second_copy import copy_due
 from jobs.pitr.importing.importer import import_servers
-from jobs.pitr.monitoring.problems import Kind, problems_of, status_with_problems
 from jobs.pitr.recovery.timelines import reserve_timeline
 from jobs.pitr.retention import prune
 from jobs.pitr.setup.enable import PitrSettings, change_settings, disable, forget

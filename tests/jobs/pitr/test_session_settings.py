@@ -4,9 +4,9 @@ import psycopg
 import pytest
 from django.db import connection
 
+from dashboard.health.detectors.pitr import problems_of
 from jobs.databases.registration import register
 from jobs.models import RecoveryPoint
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.recovering import complete_queued

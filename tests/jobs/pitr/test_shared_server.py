@@ -11,10 +11,10 @@ from django.urls import reverse
 from django.utils import timezone
 from psycopg import sql
 
+from dashboard.health.doctor.run import check_problems
 from jobs import services
 from jobs.alarms.incident_events import transaction_events
 from jobs.databases.registration import check_connection, register
-from jobs.health.doctor.run import check_problems
 from jobs.models import BackupJob, Database, NotificationTarget, QueuedJob, RestoreJob
 from jobs.models.notification import EventKind
 from jobs.pitr.servers import repair_names

@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from dashboard.health.detectors.pitr import problems_of
 from jobs.models.pitr import PitrServer
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.source import slot_losses
 from tests.alerts import pitr_alerts
 from tests.jobs.pitr.streamed import fill_segments, run, slot_state

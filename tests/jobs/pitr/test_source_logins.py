@@ -7,11 +7,11 @@ from datetime import timedelta
 import psycopg
 import pytest
 
+from dashboard.health.detectors.pitr import problems_of
 from jobs.backup.sink import Sink
 from jobs.databases.registration import register
 from jobs.models import PitrServer, RecoveryPoint
 from jobs.models.pitr import CatalogNames, WalGap
-from jobs.pitr.monitoring.problems import problems_of
 from jobs.pitr.points import catalog_names, recovery_points
 from jobs.pitr.source import logins, slot
 from jobs.pitr.streaming import monitor

@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from dashboard.health.detectors import pitr as problems
 from jobs.access.secrets import encrypt
 from jobs.databases.registration import register
-from jobs.pitr.monitoring import problems
 from jobs.pitr.monitoring.status import status_of
 from jobs.pitr.windows import windows_of
 from tests.alerts import pitr_alerts

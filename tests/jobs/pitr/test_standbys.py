@@ -5,10 +5,10 @@ from datetime import UTC, datetime
 import pytest
 
 from jobs.databases.registration import register
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.models import BaseBackup, Database, PitrServer, QueuedJob, WalGap
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
 from jobs.pitr.monitoring.status import status_of
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.pitr.windows import windows_of
 from tests import servers
 from tests.dashboard.management.conftest import call as call

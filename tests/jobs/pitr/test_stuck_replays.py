@@ -10,10 +10,10 @@ import psycopg
 import pytest
 from django.conf import settings as django_settings
 
-from jobs.health.doctor.pitr_servers import check_pitr
+from dashboard.health.doctor.pitr_servers import check_pitr
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.models import PitrServer, RestoreJob, WalTimeline
 from jobs.pitr.recovery import feed, idleness
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.pitr.recovery.replay_programs import Wal, _replacement
 from jobs.pitr.recovery.target import Route
 from jobs.pitr.source.source_settings import read_source_settings

@@ -7,8 +7,8 @@ import pytest
 from django.db.models import F
 from django.urls import reverse
 
+from dashboard.health.doctor.run import check_problems
 from jobs.catalog import expired_runs
-from jobs.health.doctor.run import check_problems
 from jobs.models import BackupJob, BaseBackup, PitrServer, RestoreJob
 from jobs.pitr.base_backup.suspect_jobs import reassess_jobs, save_assessments, suspect_jobs
 from jobs.pitr.recovery.record import describe_request

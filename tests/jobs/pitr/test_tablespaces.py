@@ -7,8 +7,8 @@ import psycopg
 import pytest
 
 from jobs.databases.registration import register
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.models import BaseBackup, WalGap
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.pitr.source.source_settings import read_source_settings
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.servers.os_user import chown_tree

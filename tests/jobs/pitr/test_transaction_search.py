@@ -13,11 +13,11 @@ from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage, store_for
 from jobs.errors import NotFound
 from jobs.models import CatalogNames, LargeTransaction, PitrServer, WalFile
-from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.streaming import monitor
 from jobs.pitr.transactions import find_transaction, scan, search
 from jobs.pitr.wal.wal_files import fetch_wal
 from jobs.pitr.windows import plan_recovery
+from jobs.times import parse_time
 from pgbr.crypto import age
 from pgbr.postgres.wal.target import find_stop
 from tests.dashboard.api.conftest import client_for, refusal

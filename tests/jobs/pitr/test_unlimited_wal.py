@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from jobs.pitr.monitoring.problems import problems_of
+from dashboard.health.detectors.pitr import problems_of
 from jobs.pitr.source import logins
 from tests.dashboard.management.conftest import call
 from tests.jobs.pitr.enabling import run

@@ -7,13 +7,13 @@ import pytest
 from django.db.models.functions import Now
 from django.urls import reverse
 
+from dashboard.health.detectors.pitr import Kind
+from dashboard.health.doctor.pitr_servers import check_pitr
 from jobs.catalog.deletion import delete_due
 from jobs.errors import ServiceError
-from jobs.health.doctor.pitr_servers import check_pitr
 from jobs.models import BaseBackup, PitrServer, QueuedJob, WalFile
 from jobs.pitr.base_backup import lineage
 from jobs.pitr.copies.second_status import second_status
-from jobs.pitr.monitoring.problems import Kind
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.retention import prune
 from jobs.pitr.setup.enable import PitrSettings, change_settings

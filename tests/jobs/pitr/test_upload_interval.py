@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
+from dashboard.health.detectors.pitr import Kind, problems_of
 from jobs.catalog.storages import store_for
 from jobs.models import PitrServer, RecoveryPoint
-from jobs.pitr.monitoring.problems import Kind, problems_of
 from jobs.pitr.recovery.enqueue import plan_when_stored
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.setup.enable import disable

@@ -10,9 +10,9 @@ import pytest
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, ChangedColumn, Changes, TableChanges, rows_file
 from jobs.repair.engine.operations import journal_report, prepare_changes, preview_changes, reverse_changes
 from jobs.repair.engine.planning.policy import Policy
-from jobs.restore.tables import journal
-from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.risk_log import RiskLog
+from jobs.target.tables import journal
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.restore.flags import RestoreFlags
 from tests import servers
 from tests.servers import APP, SUPERUSER

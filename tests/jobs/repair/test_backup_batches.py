@@ -6,7 +6,7 @@ from jobs.repair.checks import disk_check
 from jobs.repair.engine.keys import reissued_keys
 from jobs.repair.sources.from_backup import added_rows, batches
 from jobs.repair.sources.from_backup.progress import ComparisonProgress
-from jobs.restore.tables.transaction import Transaction
+from jobs.target.tables.transaction import Transaction
 from tests.jobs.repair.backups import enqueue, failure, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups
 from tests.jobs.restore.tables.conftest import call as call

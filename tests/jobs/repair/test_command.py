@@ -10,14 +10,14 @@ import pytest
 from django.contrib.auth.models import User
 from django.core.management import call_command
 
+from dashboard.health.problems import live_workers
 from dashboard.management.commands import enqueue_repair
-from jobs.health.problems import live_workers
 from jobs.models import ActivityEvent, PitrServer, QueuedJob, RestoreJob
-from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.pitr.transactions import find_transaction
 from jobs.pitr.transactions.summary import DroppedColumn
 from jobs.repair.orders.source import CANNOT_TELL
+from jobs.times import parse_time
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.management.helpers import Terminal
 from tests.jobs.pitr.recovering import complete_queued

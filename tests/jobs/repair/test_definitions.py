@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pitr.recovery.times import format_time
+from jobs.times import format_time
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import complete_queued, shared_source
 from tests.jobs.repair.backups import warned

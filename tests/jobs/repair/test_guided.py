@@ -9,11 +9,11 @@ from django.urls import reverse
 
 from jobs import services
 from jobs.alarms.incidents import find_incidents
+from jobs.guide.advice import advise
+from jobs.guide.proposal import Situation
 from jobs.models import RecoveryPoint, RestoreJob
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.pitr.transactions.search import find_transaction
-from jobs.requests.guide.advice import advise
-from jobs.requests.guide.proposal import Situation
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr import base_backups

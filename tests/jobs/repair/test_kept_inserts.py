@@ -5,9 +5,9 @@ import re
 import pytest
 from django.urls import reverse
 
-from jobs.pitr.recovery.times import format_time
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.report import RepairReport
+from jobs.times import format_time
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recovering import complete_queued

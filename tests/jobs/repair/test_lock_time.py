@@ -7,9 +7,9 @@ import pytest
 
 from jobs.repair.engine import operations
 from jobs.repair.engine.model.changes import rows_file
-from jobs.restore.tables import sequences
-from jobs.restore.tables.journal import SequencePosition
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import sequences
+from jobs.target.tables.journal import SequencePosition
 from tests.jobs.repair.rows import on_14_and_18, reasons
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import SUPERUSER

@@ -6,9 +6,9 @@ The server has the same package, or conda-forge's older build, or is updated fro
 import pytest
 from django.conf import settings
 
-from jobs.health.doctor.pitr_servers import check_pitr
+from dashboard.health.doctor.pitr_servers import check_pitr
+from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.metadata.connections import close_shared_connection
-from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.repair.decoding import composites
 from jobs.runtime.programs import recovery_programs
 from pgbr.postgres.servers.server_tools import ServerTools

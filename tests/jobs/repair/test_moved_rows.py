@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobs.pitr.recovery.times import format_time
+from jobs.times import format_time
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.backups import warned
 from tests.jobs.repair.commands import each

@@ -17,8 +17,8 @@ from jobs.queue import finish
 from jobs.repair import processor
 from jobs.repair.orders.source import State
 from jobs.requests.repair import until_state
-from jobs.restore.target_server.lock import TARGET_LOCK_KEY
 from jobs.runtime.interface import VerdictUnknown
+from jobs.target.lock import TARGET_LOCK_KEY
 from tests.jobs.pitr import base_backups
 from tests.jobs.pitr.recovering import run_queued, start_queued
 from tests.jobs.repair.ordering import IDS, VISITS, finished, submit

@@ -9,8 +9,8 @@ from django.urls import reverse
 
 from jobs.access.roles import Role, set_role
 from jobs.models import ActivityEvent, BackupJob, Database, RepairChunk, RestoreJob
-from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import addresses_of
+from jobs.times import format_time
 from pgbr.crypto import age
 from tests.abuse.hostile import TEXT
 from tests.abuse.markup import injected_markup

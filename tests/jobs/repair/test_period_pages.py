@@ -5,7 +5,7 @@ from django.urls import reverse
 from jobs import services
 from jobs.access.roles import Role, set_role
 from jobs.models import RecoveryPoint, RestoreJob
-from jobs.pitr.recovery.times import format_time
+from jobs.times import format_time
 from tests.dashboard.pages.conftest import browser, stored_backup
 from tests.jobs.pitr import base_backups
 from tests.jobs.repair.ordering import IDS, MARKER

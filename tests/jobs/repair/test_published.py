@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 from psycopg import sql
 
-from jobs.restore.tables import crash_copy, journal
-from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.risk_log import RiskStop
+from jobs.target.tables import crash_copy, journal
+from jobs.target.tables.transaction import Transaction
 from tests import servers
 from tests.jobs.backup.standbys import DATABASE, replicated
 from tests.jobs.repair.rows import Shop

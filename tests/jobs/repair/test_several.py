@@ -3,7 +3,7 @@
 import pytest
 
 from jobs.models import RestoreJob
-from jobs.pitr.recovery.times import format_time
+from jobs.times import format_time
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import shared_source

@@ -5,11 +5,11 @@ import shlex
 
 import pytest
 
-from jobs.pitr.recovery.times import format_time
 from jobs.repair import processor
 from jobs.repair.sources import source_reader
-from jobs.restore.target_server.lock import TARGET_LOCK_KEY
 from jobs.runtime.control import JobControl
+from jobs.target.lock import TARGET_LOCK_KEY
+from jobs.times import format_time
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import shared_source

@@ -14,8 +14,8 @@ import pytest
 from jobs.repair.engine import operations
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.repair.engine.writing import unlocked
-from jobs.restore.tables.journal import SequencePosition
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.journal import SequencePosition
 from tests.jobs.repair.rows import on_14_and_18, reasons
 from tests.jobs.repair.rows import shop as shop
 from tests.seeds import SEED

@@ -12,8 +12,8 @@ from jobs.repair import key_evidence
 from jobs.repair.keys import sequence_log
 from jobs.repair.sources.from_transaction import logged_rows
 from jobs.repair.sources.from_transaction.without_replay import printing, reading
-from jobs.restore.target_server.names import temporary_database_name
 from jobs.runtime.interface import JobFailed
+from jobs.target.names import temporary_database_name
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.indexing import tools_of

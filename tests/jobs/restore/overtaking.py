@@ -27,8 +27,8 @@ from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, QueuedJob
 from jobs.queue.claim import claim
 from jobs.queue.reap import reap_dead_worker
-from jobs.restore.target_server import lock
 from jobs.runtime import lock_watch, progress_writer
+from jobs.target import lock
 from jobs.worker.runner import JobRun
 from tests.jobs.backup.conftest import Source
 from tests.jobs.restore.conftest import Restores, databases, number, stray

@@ -9,7 +9,7 @@ import pytest
 from psycopg import sql
 
 from jobs.models import RestoreJob
-from jobs.restore.target_server import settings
+from jobs.target import settings
 from tests import servers
 from tests.jobs.backup.conftest import MakeSource
 from tests.jobs.restore.conftest import Restores, completed

@@ -17,7 +17,7 @@ from jobs.models import Database, RestoreJob
 from jobs.restore import apply, held_swap
 from jobs.restore.access_check import swapped
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
-from jobs.restore.target_server import destination
+from jobs.target import destination
 from jobs.undo.operations import undo
 from jobs.undo.reconcile import reconcile_finished_jobs
 from pgbr.postgres.client.errors import QueryFailed

@@ -20,7 +20,7 @@ from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.models.history import HISTORY
 from jobs.queue.claim import claim
-from jobs.restore.target_server import lock, maintenance, sessions
+from jobs.target import lock, maintenance, sessions
 from jobs.worker.runner import JobRun
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from tests import servers

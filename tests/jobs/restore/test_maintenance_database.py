@@ -18,9 +18,9 @@ from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, QueuedJob
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder
-from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import HandBack
+from jobs.target.lock import TargetLock, lock_target
 from jobs.undo.operations import drop_previous, redo, undo
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from tests import servers

@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 from dashboard.pages.common.option_labels import with_labels
 from jobs.models import BackupJob, RestoreJob
 from jobs.queue.claim import claim
-from jobs.restore.target_server import superuser
+from jobs.target import superuser
 from jobs.worker.runner import JobRun
 from pgbr.postgres.dumpfiles.script.superuser import superuser_object
 from pgbr.postgres.restore.options import PRESETS

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.missing_roles import RoleCheck
 from jobs.restore.preflight.run import blocking_findings, collect_findings, sort_by_severity
 from jobs.restore.role_sources import SourceRoles
+from jobs.runtime.finding import Finding
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.entry import Entry

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from jobs.restore.target_server import create
+from jobs.target import create
 from tests import sample, servers
 from tests.jobs.backup.conftest import Source
 from tests.jobs.restore.conftest import Failing, Restores, completed, databases, stray

@@ -10,7 +10,7 @@ import pytest
 from jobs.restore.preflight import compatibility
 from jobs.restore.preflight.newer_versions import check_rejected_text
 from jobs.restore.refresh.script import parse_script
-from jobs.restore.target_server.settings_plan import SettingsPlan, merge
+from jobs.target.settings_plan import SettingsPlan, merge
 from pgbr.postgres import database_settings
 from pgbr.postgres.client.error_messages import format_tool_error
 from pgbr.postgres.database_settings import DatabaseSettings

@@ -11,7 +11,7 @@ import pytest
 
 from jobs.models import BackupJob
 from jobs.queue.job import Job
-from jobs.restore.target_server import destination
+from jobs.target import destination
 from jobs.undo.operations import drop_previous
 from tests import servers
 from tests.jobs.backup.conftest import Source

@@ -15,7 +15,7 @@ from psycopg import sql
 
 from jobs.models import BackupJob, RestoreJob
 from jobs.restore import role_sources
-from jobs.restore.target_server import role_creation
+from jobs.target import role_creation
 from tests import servers
 from tests.jobs.backup.restore_tools import toolset
 from tests.jobs.restore.cli import Cli, Target, findings_text

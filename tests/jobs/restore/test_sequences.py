@@ -14,7 +14,7 @@ from jobs.history.rerun import rerun_job
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import QueuedJob, RestoreJob
 from jobs.queue.reap import reap_dead_worker
-from jobs.restore.target_server import destination, sequence_handover, swap
+from jobs.target import destination, sequence_handover, swap
 from jobs.undo.operations import redo, undo
 from tests import servers
 from tests.dashboard.pages.conftest import browser

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from jobs.restore.target_server.sessions import connect_direct
+from jobs.target.sessions import connect_direct
 from jobs.undo.operations import undo
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import read_only_transaction, terminate_sessions

@@ -14,10 +14,10 @@ from django.db.models.functions import Now
 from psycopg import sql
 
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
-from jobs.restore.target_server import create, destination, maintenance, swap
-from jobs.restore.target_server.lock import TargetLock
-from jobs.restore.target_server.names import is_temporary_name, temporary_database_name
 from jobs.services import ServiceError
+from jobs.target import create, destination, maintenance, swap
+from jobs.target.lock import TargetLock
+from jobs.target.names import is_temporary_name, temporary_database_name
 from jobs.undo.operations import delete_job, drop_expired, undo
 from jobs.undo.reconcile import reconcile_finished_jobs
 from pgbr.postgres.client.connection.conninfo import Conninfo

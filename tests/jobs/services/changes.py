@@ -22,7 +22,7 @@ from jobs.models import (
     Team,
     Upload,
 )
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from pgbr.crypto import age
 from schedules.models import Schedule
 from tests.dashboard.api.conftest import client_for
@@ -123,7 +123,7 @@ def raise_alert():
 
 def keep_as_tested():
     """Leave a backup that retention keeps only because it passed a drill."""
-    BackupJob.objects.filter(label="day 1").update(proof=Proof.PROVEN)
+    BackupJob.objects.filter(label="day 1").update(proof=DrillOutcome.PASSED)
     Schedule.objects.update(keep_last=2)
 
 

@@ -29,7 +29,7 @@ from tests.waiting import PATIENCE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-BEFORE_COMMIT = "jobs.restore.tables.transaction.Transaction.commit"
+BEFORE_COMMIT = "jobs.target.tables.transaction.Transaction.commit"
 
 
 class Maintenance:
@@ -99,7 +99,7 @@ def test_undo_redo_and_drop_of_a_restore(make_live, start_worker, option, step):
         assert live.rows() == expected
 
     row.refresh_from_db()
-    drop = step if row.uses_undo_tables else "jobs.restore.target_server.create.drop_database"
+    drop = step if row.uses_undo_tables else "jobs.target.create.drop_database"
     with maintenance.runs_before(drop):
         live.undo(row, "--drop")
     assert live.undo_tables() == []
@@ -119,7 +119,7 @@ def test_commands_on_backups_and_copies(make_live, start_worker, tmp_path):
         drop_copy(restored, by=restored.user)
     assert copy not in databases(live.server)
 
-    with maintenance.runs_before("jobs.requests.switch_over._apply"):
+    with maintenance.runs_before("jobs.switch_over.operations._apply"):
         succeeded(live.command("switch_over", str(migrated.id), "--yes", "--ignore-writes"))
     live.database.refresh_from_db()
     assert conninfo_for(live.database).dbname == moved

@@ -13,7 +13,7 @@ from django.db.models.functions import Now
 from jobs.errors import Conflict, ServiceError
 from jobs.metadata.connections import release_connection
 from jobs.models import RestoreJob
-from jobs.restore.target_server import lock, maintenance
+from jobs.target import lock, maintenance
 from jobs.undo import operations, reconcile
 from tests import servers
 from tests.jobs.repair.ordering import IDS

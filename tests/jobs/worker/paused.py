@@ -19,7 +19,7 @@ from psycopg import sql
 from jobs.metadata.connections import close_shared_connection
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, MigrationJob, QueuedJob, RestoreJob
-from jobs.restore.target_server import names
+from jobs.target import names
 from tests import sample, servers
 from tests.environment import STATE
 from tests.jobs.backup.conftest import Backups, Source

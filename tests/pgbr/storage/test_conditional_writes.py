@@ -9,11 +9,11 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
+from dashboard.health.doctor.connectivity import check_storages
 from dashboard.resources.storages import STORAGES
 from jobs.catalog.storages import store_for
-from jobs.health.doctor.connectivity import check_storages
 from jobs.models import Storage
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from pgbr.storage.base import PROBE_BYTES, PROBE_NAME, Store
 from pgbr.storage.s3 import client as s3_client
 from tests.dashboard.management.conftest import Call

@@ -15,6 +15,10 @@ from django.contrib.auth.models import User
 from django.db import OperationalError
 from django.db.models.functions import Now
 
+from dashboard.health.detectors.storage_forecast import risk_problems
+from dashboard.health.doctor import connectivity
+from dashboard.health.doctor.run import check_problems
+from dashboard.health.problems import Scope
 from dashboard.monitoring.metrics import render_metrics
 from dashboard.resources.storages import STORAGES
 from jobs.catalog import deletion, directories
@@ -24,10 +28,6 @@ from jobs.catalog.storages import default_storage, store_for
 from jobs.catalog.sweep.task import sweep_due, sweep_storage
 from jobs.catalog.verify import verify_copy
 from jobs.errors import InvalidValue
-from jobs.health.doctor import connectivity
-from jobs.health.doctor.run import check_problems
-from jobs.health.problems import Scope
-from jobs.health.storage_forecast import risk_problems
 from jobs.models import BackupCopy, Storage, WorkerProcess
 from jobs.worker.registry import host_facts
 from pgbr.storage.base import ObjectMissing, StoreError

@@ -12,13 +12,13 @@ import psycopg
 import pytest
 from django.contrib.auth.models import User
 
+from dashboard.health.doctor.connectivity import check_ssh_client, check_storages
 from jobs.access.secrets import encrypt
 from jobs.catalog import deletion
 from jobs.catalog.copier.task import copy_due
 from jobs.catalog.storages import default_storage
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.databases.registration import register
-from jobs.health.doctor.connectivity import check_ssh_client, check_storages
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from pgbr.crypto import age

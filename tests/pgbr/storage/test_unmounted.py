@@ -11,9 +11,9 @@ import pytest
 from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
+from dashboard.health.doctor import connectivity
 from jobs.catalog.download import probe_storage
 from jobs.catalog.storages import store_for
-from jobs.health.doctor import connectivity
 from jobs.models import Storage
 from pgbr.storage.base import StoreError
 from pgbr.storage.local.store import LocalStore

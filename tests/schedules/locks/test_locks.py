@@ -11,10 +11,10 @@ from django.db import DatabaseError, connection
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.health.problems import Scope, find_problems
 from dashboard.monitoring.metrics import render_metrics
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import store_for
-from jobs.health.problems import Scope, find_problems
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import BackupCopy, BackupJob, Storage, StoredVersion
 from jobs.models.pitr import SecondCopy

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 from botocore.httpsession import URLLib3Session
 
+from dashboard.health.doctor.connectivity import _prepare_storage_check
 from jobs.access.secrets import encrypt
-from jobs.health.doctor.connectivity import _prepare_storage_check
 from jobs.models import Storage
 from tests import s3server
 from tests.dashboard.management.conftest import call as call

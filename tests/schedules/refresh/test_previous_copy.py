@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from django.urls import reverse
 
-from jobs.restore.target_server import swap
+from jobs.target import swap
 from jobs.undo import operations
 from tests import servers
 from tests.dashboard.management.conftest import call as call

@@ -16,7 +16,7 @@ from jobs.models import Database, QueuedJob, RestoreJob, Storage
 from jobs.queue.reap import reap_dead_worker
 from jobs.restore import prepare
 from jobs.restore.refresh import derived
-from jobs.restore.target_server import private
+from jobs.target import private
 from jobs.undo import operations
 from pgbr.crypto.age import generate_key, public_key
 from schedules.models import Schedule

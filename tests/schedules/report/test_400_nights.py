@@ -21,7 +21,7 @@ from django.utils import timezone
 from dashboard.pages.overview.daily_history import daily_histories
 from jobs.drill.failures import save_drill_result
 from jobs.models import BackupJob, Database, Storage
-from jobs.models.history import Proof
+from jobs.models.history import DrillOutcome
 from jobs.queue import finish
 from jobs.queue.claim import claim
 from jobs.queue.job import Job
@@ -42,7 +42,11 @@ FAILURES = {*range(7, NIGHTS, 23), 120, 121, 123, 124}
 CANCELLED = {90, 300}
 ENCRYPTED_FROM = 250
 PRUNE_EVERY = 10  # Nights. Pruning after every night gives the same result, but takes much longer.
-RESULTS = {Proof.PROVEN: "passed", Proof.PARTLY: "passed_with_gaps", Proof.FAILED: "failed"}
+RESULTS = {
+    DrillOutcome.PASSED: "passed",
+    DrillOutcome.WITH_GAPS: "passed_with_gaps",
+    DrillOutcome.FAILED: "failed",
+}
 STARTS, DURATION = timedelta(hours=3, minutes=30), timedelta(minutes=10)
 CLOCK_DEFAULTS = r"""
 SELECT table_name, column_name FROM information_schema.columns
@@ -97,10 +101,16 @@ def end_backup(job: Job, night: int, storage: Storage) -> str:
 
 def end_drill(job: Job, night: int) -> tuple[int, str, float | None]:
     backup = BackupJob.objects.get(id=job.payload["backup_id"])
-    proof = Proof.FAILED if night % 9 == 1 else Proof.PARTLY if night % 5 == 1 else Proof.PROVEN
-    seconds = None if proof is Proof.FAILED else 10.0 + night
+    proof = (
+        DrillOutcome.FAILED
+        if night % 9 == 1
+        else DrillOutcome.WITH_GAPS
+        if night % 5 == 1
+        else DrillOutcome.PASSED
+    )
+    seconds = None if proof is DrillOutcome.FAILED else 10.0 + night
     save_drill_result(job, backup, proof, seconds)
-    if proof is Proof.FAILED:
+    if proof is DrillOutcome.FAILED:
         finish.fail(job, "The restored database does not match the source.")
     else:
         finish.complete(job)

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from dashboard.health.doctor import schedules as doctor
 from jobs.catalog import deletion
 from jobs.models import BackupJob, Storage
-from jobs.restore.preflight.finding import Level
-from schedules import doctor
+from jobs.runtime.finding import Level
 from schedules.health import health_by_schedule
 from schedules.models import Schedule
 from schedules.prune.task import prune_schedule

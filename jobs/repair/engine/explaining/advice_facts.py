@@ -16,7 +16,7 @@ from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
 from jobs.repair.engine.tables.links import read_links
-from jobs.restore.tables.batches import run_together
+from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import quote_identifier

@@ -21,9 +21,9 @@ from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import same_text
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import FLOATS
-from jobs.restore.tables.triggers import check_repack, describe_triggers
 from jobs.risks.found import FoundRisk
 from jobs.runtime.summaries import UNCHECKED_PREFIX
+from jobs.target.tables.triggers import check_repack, describe_triggers
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, join_names, pluralize
 

@@ -9,8 +9,8 @@ from psycopg import sql
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.staging.staged import Staged
 from jobs.restore.tables.large_objects import LACKING, LACKING_MESSAGE, NAMES_A_TABLE, REMEDY
-from jobs.restore.tables.subscribers import subscriber_risks
 from jobs.risks.found import FoundRisk
+from jobs.target.tables.subscribers import subscriber_risks
 from pgbr.postgres.client.connection.session import Session
 
 

@@ -16,7 +16,8 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import same_text
 from jobs.repair.engine.tables.column_names import name_argument
-from jobs.restore.tables.trigger_writes import (
+from jobs.risks.found import FoundRisk
+from jobs.target.tables.trigger_writes import (
     ON_DELETE,
     ON_INSERT,
     ON_UPDATE,
@@ -24,7 +25,6 @@ from jobs.restore.tables.trigger_writes import (
     Trigger,
     read_triggers,
 )
-from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import format_names, pluralize

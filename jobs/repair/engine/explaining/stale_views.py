@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.bounded import BoundedQueries
-from jobs.restore.tables.batches import fetch_each
 from jobs.risks.found import FoundRisk
+from jobs.target.tables.batches import fetch_each
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names
 

@@ -12,9 +12,9 @@ from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables.catalog import quoted, same_text, seeing_all_rows
 from jobs.repair.engine.tables.errors import NAME_ERRORS
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, sequence_columns_by_table
-from jobs.restore.tables import sequences
-from jobs.restore.tables.batches import run_together
-from jobs.restore.tables.journal import SequencePosition
+from jobs.target.tables import sequences
+from jobs.target.tables.batches import run_together
+from jobs.target.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import quote_identifier

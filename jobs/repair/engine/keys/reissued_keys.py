@@ -18,8 +18,8 @@ from jobs.repair.engine.staging.staged import COPY_BYTES, Staged, set_conflict
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Description, Reference, as_text, qualified, same_text
 from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
-from jobs.restore.tables import queries, sequences
-from jobs.restore.tables.queries import Table
+from jobs.target.tables import queries, sequences
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 

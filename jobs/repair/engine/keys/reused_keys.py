@@ -14,7 +14,7 @@ from jobs.repair.engine.staging.staged import Loader, Staged, set_conflict
 from jobs.repair.engine.tables.catalog import Description, as_text, column_list, references, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.repair.engine.tables.errors import without_values
-from jobs.restore.tables import queries
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names

@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import Any, Literal
 
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
-from jobs.restore.tables.journal import SequencePosition
 from jobs.risks.found import FoundRisk
+from jobs.target.tables.journal import SequencePosition
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 Side = Literal["old", "new"]

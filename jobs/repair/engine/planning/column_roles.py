@@ -13,7 +13,7 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import LiveColumn
 from jobs.repair.engine.tables.column_types import INTEGER_BITS, is_number
 from jobs.repair.engine.tables.links import Links
-from jobs.restore.tables.batches import run_together
+from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 

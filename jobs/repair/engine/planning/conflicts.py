@@ -24,8 +24,8 @@ from jobs.repair.engine.tables.catalog import (
     qualified,
     same_text,
 )
-from jobs.restore.tables.batches import run_together
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

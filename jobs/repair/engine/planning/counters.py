@@ -12,7 +12,7 @@ from jobs.repair.engine.planning.selecting import numbers_of
 from jobs.repair.engine.staging.staged import Staged, set_conflict
 from jobs.repair.engine.tables.catalog import Reference, column_list, qualified, same_text
 from jobs.repair.engine.tables.column_types import FLOATS
-from jobs.restore.tables.batches import fetch_each, run_together
+from jobs.target.tables.batches import fetch_each, run_together
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, pluralize, quote_identifier
 

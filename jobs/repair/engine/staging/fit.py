@@ -19,9 +19,9 @@ from jobs.repair.engine.tables.column_mapping import (
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import may_hold, shorter_length
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import NamePattern

@@ -11,7 +11,7 @@ from psycopg import DataError, InternalError, ProgrammingError
 
 from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables.catalog import LiveColumn, stored_defaults
-from jobs.restore.tables import queries
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 

@@ -13,7 +13,7 @@ from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.engine.staging.fit import Fit
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
 from jobs.repair.engine.tables.column_types import is_number
-from jobs.restore.tables.trigger_writes import Trigger
+from jobs.target.tables.trigger_writes import Trigger
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 

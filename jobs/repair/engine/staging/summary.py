@@ -23,7 +23,7 @@ from jobs.repair.engine.model.report import (
 )
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import qualified, same_text
-from jobs.restore.tables.batches import run_together
+from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import quote_identifier

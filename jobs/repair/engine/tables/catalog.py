@@ -12,10 +12,10 @@ from dataclasses import dataclass
 
 from psycopg import sql
 
-from jobs.restore.tables import foreign_keys, queries
-from jobs.restore.tables.batches import fetch_each
-from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.target.tables import foreign_keys, queries
+from jobs.target.tables.batches import fetch_each
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import quote_identifier

@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Collection, Mapping
 
-from jobs.restore.tables.queries import Table
+from jobs.target.tables.queries import Table
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern, name_pattern
 from pgbr.util.text import unquote_identifier

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 import psycopg
 from psycopg import errors
 
-from jobs.restore.tables.transaction import LockTimeout
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.transaction import LockTimeout
 from pgbr.postgres.client.quoted_values import NAMING_CLASSES, mark_error
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 

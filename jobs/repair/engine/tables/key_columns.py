@@ -15,8 +15,8 @@ from jobs.repair.engine.tables.catalog import (
     seeing_all_rows,
 )
 from jobs.repair.engine.tables.column_types import is_number
-from jobs.restore.tables import queries
-from jobs.restore.tables.batches import fetch_each
+from jobs.target.tables import queries
+from jobs.target.tables.batches import fetch_each
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

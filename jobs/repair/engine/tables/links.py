@@ -15,7 +15,7 @@ from typing import NamedTuple
 from psycopg import errors
 
 from jobs.repair.engine.tables.catalog import REFERS_BY_NAME, ROOT
-from jobs.restore.tables.foreign_keys import COLUMNS
+from jobs.target.tables.foreign_keys import COLUMNS
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.undo_names import is_not_undo
 

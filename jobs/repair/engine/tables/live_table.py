@@ -8,10 +8,10 @@ from pathlib import Path
 from jobs.repair.engine.model.changes import TEXT_SETTINGS
 from jobs.repair.engine.tables.catalog import Description, references
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
 from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import pluralize
 

@@ -9,8 +9,8 @@ from psycopg import DataError, IntegrityError, InternalError, ProgrammingError
 from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.errors import error_without_values
-from jobs.restore.tables.foreign_keys import incoming_keys
 from jobs.risks.found import FoundRisk
+from jobs.target.tables.foreign_keys import incoming_keys
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import format_names, quote_identifier
 

@@ -8,9 +8,9 @@ from itertools import cycle
 
 from jobs.repair.engine.tables.catalog import SOURCE, Reference
 from jobs.repair.engine.tables.errors import LOCK_ERRORS
-from jobs.restore.tables.batches import run_together
-from jobs.restore.tables.transaction import LockTimeout
-from jobs.restore.tables.triggers import refuse_during_repack
+from jobs.target.tables.batches import run_together
+from jobs.target.tables.transaction import LockTimeout
+from jobs.target.tables.triggers import refuse_during_repack
 from pgbr.postgres.client.connection.session import Session
 
 # Far below the default deadlock_timeout, after which a waiting writer would look for a deadlock.

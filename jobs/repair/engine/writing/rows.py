@@ -13,11 +13,11 @@ from jobs.repair.engine.model.report import RepairReport, TableReport
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import CASCADE, Reference, column_list, qualified, quoted, same_text
 from jobs.repair.engine.tables.column_mapping import rename_columns
-from jobs.restore.tables import foreign_keys, kept_access, queries
-from jobs.restore.tables.batches import run_together
-from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import foreign_keys, kept_access, queries
+from jobs.target.tables.batches import run_together
+from jobs.target.tables.journal import Journal
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 

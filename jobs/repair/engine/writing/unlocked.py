@@ -21,9 +21,9 @@ from psycopg import errors
 from jobs.repair.engine.planning.conflicts import TooManyRounds
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
-from jobs.restore.tables import queries
-from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.target_server.sessions import cancel_statement
+from jobs.target.sessions import cancel_statement
+from jobs.target.tables import queries
+from jobs.target.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session, backend_pid
 
 UNLOCKED_ROUNDS = 5  # of checks for conflicts

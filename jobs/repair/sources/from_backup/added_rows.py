@@ -13,7 +13,7 @@ from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import Description, column_list, qualified
 from jobs.repair.selections.staged_rows import temporary_name
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
-from jobs.restore.tables import queries
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
 

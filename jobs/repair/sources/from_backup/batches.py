@@ -13,15 +13,15 @@ from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.staged_rows import StagedRows
 from jobs.repair.sources.from_backup.dumped_tables import copied_columns
+from jobs.repair.sources.from_backup.line_filter import LineFilter
 from jobs.repair.sources.from_backup.progress import ComparisonProgress
-from jobs.repair.sources.from_backup.sieve import Sieve
 from jobs.restore.tables.in_place_restore import (
     SETTING,
     ScriptSource,
     by_column_order,
     run_load_script,
 )
-from jobs.restore.tables.transaction import Transaction
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.script.items import CopyData, CopyEnd, Item, Statement
@@ -46,16 +46,16 @@ class BatchReader:
         self._progress = progress
 
     def read(
-        self, table: ComparedTable, sieve: Sieve | None = None
+        self, table: ComparedTable, line_filter: LineFilter | None = None
     ) -> closing[Generator[StagedRows, None, None]]:
         """Return a context with at least one batch, which may be empty. Each replaces the one before it.
 
-        Do not iterate inside a savepoint, where TRUNCATE would keep the old file. The `sieve` may be changed
+        Do not iterate inside a savepoint, where TRUNCATE would keep the old file. The filter may be changed
         between batches.
         """
-        return closing(self._batches(table, sieve or Sieve()))
+        return closing(self._batches(table, line_filter or LineFilter()))
 
-    def _batches(self, table: ComparedTable, sieve: Sieve) -> Generator[StagedRows, None, None]:
+    def _batches(self, table: ComparedTable, line_filter: LineFilter) -> Generator[StagedRows, None, None]:
         session = self._session
         batch = StagedRows(session, [table])
         name = batch.name(table)
@@ -64,7 +64,7 @@ class BatchReader:
         self._progress.start(table)
         with without_values(f"Loading the old rows of {table.live.name}"):
             batch.create(self._toc, table, table.data)
-            with closing(self._fill(table, name, sieve)) as sizes:
+            with closing(self._fill(table, name, line_filter)) as sizes:
                 for size in sizes:
                     rename_columns(session, name, live_names)
                     yield batch
@@ -73,13 +73,13 @@ class BatchReader:
                     rename_columns(session, name, dumped_names)
             session.execute(f"DROP TABLE {name}")
 
-    def _fill(self, table: ComparedTable, name: str, sieve: Sieve) -> Generator[int, None, None]:
+    def _fill(self, table: ComparedTable, name: str, line_filter: LineFilter) -> Generator[int, None, None]:
         """Load rows into the table `name`. Yield their size whenever it is full, and at the end."""
         size = 0
         for order, entries in by_column_order(self._toc, table.data).items():
             with closing(self._scripts(entries)) as script:
-                sift = partial(sieve.sift, _common_columns(table, entries))
-                splitter = _ScriptSplitter(script, self._toc.encoding, sift)
+                passing_lines = partial(line_filter.passing_lines, _common_columns(table, entries))
+                splitter = _ScriptSplitter(script, self._toc.encoding, passing_lines)
                 while not splitter.has_ended:
                     part = splitter.next_part(BATCH_BYTES - size)
                     run_load_script(self._transaction, part, ("pg_temp", name), order)
@@ -99,8 +99,10 @@ def _common_columns(table: ComparedTable, entries: list[Entry]) -> list[str]:
 class _ScriptSplitter:
     """Cuts pg_restore's output between rows into complete scripts. `size` is that of the last one's rows."""
 
-    def __init__(self, script: Iterable[bytes], encoding: str, sift: Callable[[bytes], bytes]) -> None:
-        self._sift = sift
+    def __init__(
+        self, script: Iterable[bytes], encoding: str, passing_lines: Callable[[bytes], bytes]
+    ) -> None:
+        self._sift = passing_lines
         self._scanner = Scanner(script)
         self._scanner.encoding = encoding or "UTF8"
         self._items = iter(self._scanner)

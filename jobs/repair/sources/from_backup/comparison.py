@@ -33,9 +33,9 @@ from jobs.repair.sources.from_backup.batch_comparison import UNREADABLE, BatchCo
 from jobs.repair.sources.from_backup.batch_filter import BatchFilter
 from jobs.repair.sources.from_backup.batches import BatchReader
 from jobs.repair.sources.from_backup.dropped_columns import not_null_advice
+from jobs.repair.sources.from_backup.line_filter import INTEGERS, ONE_SPELLING, LineFilter, columns_of_types
 from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.repair.sources.from_backup.referring import add_referring
-from jobs.repair.sources.from_backup.sieve import INTEGERS, ONE_SPELLING, Sieve, columns_of_types
 from jobs.repair.sources.lines import has_repeated_line
 from jobs.repair.sources.rekeyed_rows import RekeyedRows, has_editable_key
 from jobs.runtime.control import JobControl
@@ -190,11 +190,11 @@ class _TableComparer:
         """Write the missing rows or the changed values, and collect what the later steps need."""
         table = self.table
         path = self.changes.folder / "keys"
-        sieve = Sieve()
+        line_filter = LineFilter()
         if self.key and self.position is not None:
-            sieve.highest[self.key.name] = self.position if self.key.is_plain else NO_LIMIT
+            line_filter.highest[self.key.name] = self.position if self.key.is_plain else NO_LIMIT
         needed = self._needed_values(added)
-        with path.open("wb") as keys, self.run.reader.read(table, sieve) as batches:
+        with path.open("wb") as keys, self.run.reader.read(table, line_filter) as batches:
             for batch in batches:
                 self.run.note_values(table, batch)
                 with self._comparing(batch) as comparison:
@@ -204,13 +204,13 @@ class _TableComparer:
                 if added:
                     added.rule_out(batch.typed(table))
                 if self.pairs >= MAX_PAIRS_READ:  # Until then, `doubts` needs unselected rows too.
-                    sieve.values = needed
+                    line_filter.values = needed
         if has_repeated_line(path, self.run.control):
             raise not_unique(table)
         path.unlink()
 
     def _needed_values(self, added: AddedRows | None) -> dict[str, set[bytes]]:
-        """Return the values for a `Sieve` that passes all rows that `_read` needs, or {} if there is none."""
+        """Return the values with which a `LineFilter` passes all rows that `_read` needs, or else {}."""
         integers = columns_of_types(self.table, INTEGERS)
         if self.run.checks_values_in(self.table) or (self.key and self.key.name not in integers):
             return {}

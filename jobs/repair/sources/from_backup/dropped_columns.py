@@ -12,8 +12,8 @@ from jobs.repair.engine.tables.catalog import quoted
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.restore.preflight.money import CONSTANT
 from jobs.restore.tables.missing_objects import INDEXES, VIEWS, describe, index_key
-from jobs.restore.tables.queries import RELATION, ExistingObjects
-from jobs.restore.text_formats import DOLLARS
+from jobs.target.tables.queries import RELATION, ExistingObjects
+from jobs.target.text_formats import DOLLARS
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, column_options, table_constraints
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, referenced_table

@@ -9,9 +9,9 @@ from typing import Any
 from jobs.catalog.artifact import BackupFile
 from jobs.repair.engine.model.changes import Identifiers
 from jobs.repair.selections.table_patterns import match_tables
-from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.sequences import positions_in
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.journal import SequencePosition
+from jobs.target.tables.sequences import positions_in
 from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.entry import Entry

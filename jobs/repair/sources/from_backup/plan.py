@@ -19,10 +19,10 @@ from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.sources.from_backup.dropped_columns import ColumnRecreation
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.repair.sources.from_backup.renames import OldColumns
-from jobs.restore.tables import queries
-from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.queries import ExistingObjects, Table
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
+from jobs.target.tables.journal import SequencePosition
+from jobs.target.tables.queries import ExistingObjects, Table
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

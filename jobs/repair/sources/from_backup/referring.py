@@ -11,7 +11,7 @@ from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.tables.catalog import Description, describe
 from jobs.repair.engine.tables.links import referring_by_name, referring_tables
 from jobs.repair.sources.from_backup.plan import RepairPlan
-from jobs.restore.tables import queries
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.util.text import join_names

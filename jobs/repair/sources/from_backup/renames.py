@@ -15,8 +15,8 @@ from jobs.repair.engine.tables.column_mapping import (
 from jobs.repair.engine.tables.column_names import names_in_table
 from jobs.repair.engine.tables.column_types import may_hold
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
-from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.queries import Table
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 

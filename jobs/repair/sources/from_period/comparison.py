@@ -27,10 +27,10 @@ from jobs.repair.sources.from_backup.referring import add_referring
 from jobs.repair.sources.from_period.plan import PeriodPlan
 from jobs.repair.sources.from_period.states import DumpedState, StateLoader
 from jobs.repair.sources.rekeyed_rows import RekeyedRows, has_editable_key
-from jobs.restore.tables import sequences
-from jobs.restore.tables.transaction import Transaction
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
+from jobs.target.tables import sequences
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import first_of, join_names, pluralize, quote_identifier
 

@@ -17,9 +17,9 @@ from jobs.repair.sources.from_backup import plan
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
 from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.repair.sources.from_backup.renames import OldColumns, with_names
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
+from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

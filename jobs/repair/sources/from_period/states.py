@@ -19,8 +19,8 @@ from jobs.repair.selections.staged_rows import StagedRows
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables, copied_columns
 from jobs.repair.sources.lines import cancel_equal_lines, write_lines
 from jobs.restore.tables.in_place_restore import ScriptSource
-from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.control import JobControl
+from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.script.buffer import needs_masking

@@ -11,7 +11,7 @@ from jobs.repair.engine.model.changes import PARTS, Changes, Part, TableChanges,
 from jobs.repair.engine.tables.key_columns import COLUMN_SEQUENCES, IS_PLAIN, named_parents
 from jobs.repair.engine.tables.links import with_declared_parents
 from jobs.repair.sources.from_transaction import refusals
-from jobs.restore.tables.journal import SequencePosition
+from jobs.target.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import find_missing_rows

@@ -9,10 +9,10 @@ from datetime import timedelta
 
 from jobs.models.pitr import PitrServer
 from jobs.pitr.points.catalog_names import DatabaseNames
-from jobs.pitr.recovery.times import format_time
 from jobs.repair.sources.from_transaction.steps import Steps
 from jobs.repair.sources.from_transaction.wal import Commit, StartNotStored
 from jobs.runtime.interface import JobFailed
+from jobs.times import format_time
 from pgbr.invocation import command
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.chunks import CATALOG_SCHEMA, COMPRESSED_COLUMN

@@ -17,7 +17,7 @@ from django.test import Client
 from dashboard.accounts.sso.doctor import check_sso
 from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.models import ActivityEvent
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from pgbr.oidc import DISCOVERY_PATH, TeamRule
 from tests.dashboard.accounts.sso.conftest import PASSWORD, Sso
 from tests.dashboard.accounts.sso.provider import CLIENT_SECRET, serving

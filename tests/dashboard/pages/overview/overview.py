@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from django.contrib.auth.models import User
 
-from dashboard.monitoring.overview import databases, schedules
-from dashboard.monitoring.overview.databases import DatabaseRow, DatabaseState
-from jobs.health.problems import Scope
+from dashboard.health import database_rows as databases
+from dashboard.health import schedule_summaries as schedules
+from dashboard.health.database_rows import DatabaseRow, DatabaseState
+from dashboard.health.problems import Scope
 from jobs.models import Database
 
 

@@ -12,12 +12,12 @@ from django.test import Client
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
-from dashboard.monitoring.overview import problems
-from dashboard.monitoring.overview.problem_groups import AttentionGroup, group_by_kind
+from dashboard.health import problem_kinds
+from dashboard.health.detectors import databases as problems
+from dashboard.health.problem_groups import AttentionGroup, group_by_kind
+from dashboard.health.problem_kinds import ProblemKind, Severity
+from dashboard.health.problems import Problem, Scope
 from jobs.catalog.storages import default_storage
-from jobs.health import problem_kinds
-from jobs.health.problem_kinds import ProblemKind, Severity
-from jobs.health.problems import Problem, Scope
 from jobs.models import BackupCopy, Database, Notification, NotificationTarget, Storage, WorkerProcess
 from tests.dashboard.pages.conftest import browser
 from tests.dashboard.pages.overview import overview

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.test import Client
 
-from dashboard.monitoring.overview import databases
+from dashboard.health import database_rows as databases
 from jobs.models import Storage
 from tests.dashboard.pages.overview.conftest import MakeDatabase, MakeRun, add_backup_copy
 from tests.dashboard.pages.overview.overview import rows, state_of

@@ -8,8 +8,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.utils import timezone
 
-from dashboard.monitoring.overview import databases
-from dashboard.monitoring.overview.databases import DatabaseState
+from dashboard.health import database_rows as databases
+from dashboard.health.database_rows import DatabaseState
 from schedules.models import Schedule
 from schedules.tick import MISSED_AFTER
 from tests.dashboard.pages.overview.conftest import MakeDatabase, MakePlan, MakeRun

@@ -7,10 +7,10 @@ from django.contrib.auth.models import User
 
 from jobs.access import teams
 from jobs.access.roles import Role, acting_as, set_role
+from jobs.databases.lookup import find_database
 from jobs.errors import NotFound
 from jobs.models import ApiToken
 from jobs.models.team import Team
-from jobs.services import find_database
 from tests.dashboard.management.conftest import Call, call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.access.teams.conftest import browser_in, switch, text

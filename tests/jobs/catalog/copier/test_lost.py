@@ -13,9 +13,13 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 from pytest_django.fixtures import Settings
 
+from dashboard.health.database_rows import database_rows
+from dashboard.health.detectors.lost import loss_problems
+from dashboard.health.detectors.storages import storage_problems
+from dashboard.health.doctor.run import check_problems
+from dashboard.health.problems import Scope
 from dashboard.monitoring.endpoints import instance_status
 from dashboard.monitoring.metrics import render_metrics
-from dashboard.monitoring.overview.databases import database_rows
 from jobs.catalog import deletion, trash
 from jobs.catalog.copier.task import copy_due
 from jobs.catalog.copies import private_keys_for
@@ -24,10 +28,6 @@ from jobs.catalog.expiry import trash_expired
 from jobs.catalog.storages import default_storage
 from jobs.catalog.sweep.task import sweep_due
 from jobs.catalog.uploads.store import receive_upload
-from jobs.health.detectors import storage_problems
-from jobs.health.doctor.run import check_problems
-from jobs.health.lost import loss_problems
-from jobs.health.problems import Scope
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, LastingTrouble, Storage, WorkerProcess
 from jobs.runtime.host_identity import home_name
 from pgbr.crypto import age

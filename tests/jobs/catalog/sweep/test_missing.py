@@ -10,10 +10,10 @@ from django.db.models import F
 from django.db.models.functions import Now
 from pytest_django.fixtures import Settings
 
+from dashboard.health.detectors.storages import storage_problems
 from jobs.catalog.download import probe_storage
 from jobs.catalog.storages import default_storage
 from jobs.catalog.sweep.task import last_sweep_error, request_sweep, sweep_due, sweep_storage
-from jobs.health.detectors import storage_problems
 from jobs.models import BackupCopy, BackupJob, Storage
 from pgbr.storage.base import StoreError
 from pgbr.storage.local.store import LocalStore

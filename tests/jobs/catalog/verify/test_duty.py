@@ -12,10 +12,10 @@ from django.db.models.functions import Now
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
+from dashboard.health.problems import current_alerts
 from jobs.catalog import verify
 from jobs.catalog.storages import default_storage
 from jobs.catalog.verify import verify_due
-from jobs.health.problems import current_alerts
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.notifications.problems import Alert
 from pgbr.util import shutdown

@@ -6,8 +6,8 @@ import psycopg
 import pytest
 from django.db.models.functions import Now
 
-from jobs.health.kept_data import kept_data_problems
-from jobs.health.problems import Scope
+from dashboard.health.detectors.kept_data import kept_data_problems
+from dashboard.health.problems import Scope
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import MigrationJob, RestoreJob
 from jobs.undo import hazards

@@ -12,8 +12,8 @@ import pytest
 from jobs import services
 from jobs.models import RestoreJob
 from jobs.queue.claim import claim
-from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.control import Stop, Stopped
+from jobs.target.tables.transaction import Transaction
 from jobs.undo import reconcile
 from jobs.worker.runner import JobRun
 from tests.conftest import StartWorker

@@ -5,7 +5,7 @@ from django.urls import reverse
 
 from jobs.backup.anomalies import acknowledge_alarm
 from jobs.backup.enqueue import enqueue_backup
-from jobs.requests.guide.evidence import Evidence
+from jobs.guide.evidence import Evidence
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.pages.conftest import browser
 

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 from pytest_django.fixtures import Settings
 
+from dashboard.health.doctor import connectivity
 from jobs.catalog import deletion
 from jobs.catalog.copier.lease import claim_next_copy
 from jobs.catalog.download import open_store, require_good_copies
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage, require_reachable, stored_private_keys, sync_from_settings
 from jobs.catalog.sweep.task import sweep_due
-from jobs.health.doctor import connectivity
 from jobs.models import BackupCopy, BackupJob, Storage, WorkerProcess
-from jobs.restore.preflight.finding import Level
+from jobs.runtime.finding import Level
 from jobs.runtime.interface import HandBack, JobFailed
 from pgbr.crypto import age
 from pgbr.storage.base import StoreError

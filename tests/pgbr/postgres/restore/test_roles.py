@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from jobs.restore.target_server.role_creation import create_roles
+from jobs.target.role_creation import create_roles
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.dump.flags import globals_argv
 from pgbr.postgres.introspect.server_roles import inspect_roles

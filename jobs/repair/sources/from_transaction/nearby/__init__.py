@@ -1,6 +1,6 @@
 """The transactions around the selected ones. One click in an application is often several transactions.
 
-1. `listing` counts the rows of the commits in the seconds around each selected one, behind a `sieve`.
+1. `listing` counts the rows of the commits in the seconds around each selected one, behind a `record_filter`.
 2. If some of those wrote to linked tables, `related_rows` reads their rows' keys from the WAL, and compares
    them with those of the selected transactions. `effects` notes what each wrote.
 3. `lines` gives those that did the same one line.

@@ -30,6 +30,7 @@ from jobs.repair.engine.tables.links import read_links
 from jobs.repair.orders.source import Transactions
 from jobs.repair.sources.from_transaction.nearby.effects import Effect, Printer
 from jobs.repair.sources.from_transaction.nearby.lines import MAX_OTHERS, Findings, Lines
+from jobs.repair.sources.from_transaction.nearby.record_filter import RecordFilter
 from jobs.repair.sources.from_transaction.nearby.related_rows import (
     KeyReader,
     Write,
@@ -38,7 +39,6 @@ from jobs.repair.sources.from_transaction.nearby.related_rows import (
     key_readers,
     linked_filenodes,
 )
-from jobs.repair.sources.from_transaction.nearby.sieve import Sieve
 from jobs.repair.sources.from_transaction.selected import plan_routes
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -93,7 +93,7 @@ class NearbyReader:
         """Return the saved changes with the list. The revert does not need that, so a failure only warns."""
         self._times = sorted([*self._times, *map(datetime.fromisoformat, changes.commit_times)])
         try:
-            nearby = self._read(self._sieve([table.oid for table in changes.tables]))
+            nearby = self._read(self._record_filter([table.oid for table in changes.tables]))
             changes = replace(
                 changes, nearby=nearby, nearby_values=self._values, deleted_soon=self._deleted_soon
             )
@@ -108,13 +108,13 @@ class NearbyReader:
         with self._live.connect(self._folder, "pgbr repair") as session, read_only_transaction(session):
             yield session
 
-    def _sieve(self, tables: list[int]) -> Sieve:
+    def _record_filter(self, tables: list[int]) -> RecordFilter:
         with self._live_session() as session:
             filenodes = linked_filenodes(session, read_links(session), tables)
         linked = {file_key(self._database_oid, filenode) for filenode in filenodes}
-        return Sieve(self._database_oid, linked, self._distance, MARGIN, MAX_OTHERS, self._major)
+        return RecordFilter(self._database_oid, linked, self._distance, MARGIN, MAX_OTHERS, self._major)
 
-    def _read(self, sieve: Sieve) -> Nearby:
+    def _read(self, record_filter: RecordFilter) -> Nearby:
         until = self._times[-1] + MARGIN
         if not self._server.caught_up_at or self._server.caught_up_at < until:
             wait_until_stored(self._server, is_running=False)
@@ -123,14 +123,14 @@ class NearbyReader:
             run = chain.run
             span = span_of(self._server, run, self._times[0] - MARGIN, until)
             if span and chain.window and run.timeline == last.timeline and last.commit_lsn in range(*span):
-                return self._read_run(sieve, run, chain.window.start)
+                return self._read_run(record_filter, run, chain.window.start)
         return Nearby(complete=False)
 
-    def _read_run(self, sieve: Sieve, run: Run, window_start: datetime) -> Nearby:
+    def _read_run(self, record_filter: RecordFilter, run: Run, window_start: datetime) -> Nearby:
         parts = []
         everything = []
         for span in self._spans(run):
-            commits = [one for one in self._commits(sieve, run, span) if one.time > window_start]
+            commits = [one for one in self._commits(record_filter, run, span) if one.time > window_start]
             if commits:
                 parts.append(_Part(commits, span.stop))
                 everything += commits
@@ -140,7 +140,7 @@ class NearbyReader:
         lines = Lines(self._own, findings, describe)
         self._values = lines.values
         everything.sort(key=lambda one: self._distance(one.time))
-        return lines.arrange(everything, sieve.left_out, is_complete=self._is_complete)
+        return lines.arrange(everything, record_filter.left_out, is_complete=self._is_complete)
 
     def _spans(self, run: Run) -> list[range]:
         """Return the WAL with the commits near the selected ones. The hours between those need no reading."""
@@ -164,7 +164,7 @@ class NearbyReader:
     def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
         return closing(read_batches(self._server, run.timeline, start, end, self._keys, self._control))
 
-    def _commits(self, sieve: Sieve, run: Run, span: range) -> list[RowChanges]:
+    def _commits(self, record_filter: RecordFilter, run: Run, span: range) -> list[RowChanges]:
         """Return the commits within the margin, including the selected ones."""
         reader = CommitReader(None, run.timeline, self._major)
         found: list[RowChanges] = []
@@ -173,7 +173,7 @@ class NearbyReader:
                 if self._commit_count > MAX_COMMITS:
                     self._is_complete = False
                     break
-                kept = sieve.apply(batch)
+                kept = record_filter.apply(batch)
                 for commit in user_changes(reader.read(kept)) if kept.records else ():
                     if commit.database_oid == self._database_oid and self._distance(commit.time) <= MARGIN:
                         found.append(commit)

@@ -35,7 +35,7 @@ class EarlierWal:
 
     def __init__(self, definers: Mapping[int, str], commit_lsn: int, major: int) -> None:
         self.positions: dict[int, Start] = {}
-        self._unproven = dict(definers)
+        self._unconfirmed = dict(definers)
         self._commit_lsn = commit_lsn
         self._major = major
 
@@ -47,15 +47,15 @@ class EarlierWal:
                 record = batch.data[start : start + length]
                 if kind == SEQUENCE:
                     self.positions[file] = Start(*ROW.unpack_from(record, -ROW.size))
-                elif self._unproven:
+                elif self._unconfirmed:
                     for ended in self._ended(record, xid, kind):
-                        self._unproven.pop(ended, None)
+                        self._unconfirmed.pop(ended, None)
 
     def require_older_definitions(self) -> None:
-        _require_none(self._unproven.values())
+        _require_none(self._unconfirmed.values())
 
     def _ended(self, record: bytes, xid: int, kind: int) -> list[int]:
         if kind in records.COMMITS:
             return records.read_ending(record, xid, kind, self._major).xids
         oldest = records.read_running(record, self._major).oldest_xid
-        return [one for one in self._unproven if precedes(one, oldest)]
+        return [one for one in self._unconfirmed if precedes(one, oldest)]

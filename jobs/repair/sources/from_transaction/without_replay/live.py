@@ -24,8 +24,8 @@ from jobs.repair.sources.from_transaction.without_replay.sequence_positions impo
     LiveSequence,
     read_sequences,
 )
-from jobs.restore.target_server.sessions import cancel_statement
 from jobs.runtime.control import JobControl
+from jobs.target.sessions import cancel_statement
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.undo_names import is_not_undo

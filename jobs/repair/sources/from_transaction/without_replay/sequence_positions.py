@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from jobs.repair.sources.from_transaction.found_rows import KEY_SEQUENCES, FoundRows, with_parents
 from jobs.repair.sources.from_transaction.without_replay.earlier_wal import EarlierWal
-from jobs.restore.tables.journal import SequencePosition
-from jobs.restore.tables.sequences import last_issued
+from jobs.target.tables.journal import SequencePosition
+from jobs.target.tables.sequences import last_issued
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.wal.walker import file_key

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from jobs.health.doctor.host import check_parent_death_signal
-from jobs.restore.preflight.finding import Level
+from dashboard.health.doctor.host import check_parent_death_signal
+from jobs.runtime.finding import Level
 from pgbr.postgres.client.programs.parent import _pdeathsig_prefix, die_with_parent_prefix
 from tests.processes import alive
 from tests.waiting import until

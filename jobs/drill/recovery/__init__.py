@@ -1,0 +1,1 @@
+"""Recovery drills, which are automatic tests of a server's point-in-time recovery."""

@@ -1,1 +1,0 @@
-"""Operations on the target server of a restore or migration: lock, create and swap databases."""
