@@ -38,7 +38,7 @@ from jobs import services
 from jobs.access.secrets import encrypt
 from jobs.catalog import trash
 from jobs.catalog.storages import default_storage
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.models import BackupJob, Database, QueuedJob, Storage, WorkerProcess
 from jobs.runtime.programs import toolsets

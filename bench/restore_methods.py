@@ -16,7 +16,7 @@ from bench.backup_methods import Run, server_cpu_seconds, timed
 from bench.installation import LONGEST_JOB, Installation
 from bench.processes import cpu
 from jobs.catalog.download import require_good_copies
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.migrate import enqueue as migrate_enqueue
 from jobs.models import BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.restore import enqueue as restore_enqueue

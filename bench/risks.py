@@ -21,6 +21,7 @@ from psycopg import sql
 
 from bench.installation import Installation, house
 from bench.report import Section, add_json_option, at_most, conclude, ratio_with_range
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.models import BackupJob, RestoreJob
 from jobs.queue.claim import claim
@@ -74,7 +75,7 @@ def timed_checks() -> Iterator[list[float]]:
 def run_queued(queue: str) -> float:
     (job,) = claim(queue, 1, "bench")
     start = time.perf_counter()
-    JobRun(job).run()
+    JobRun(job, KindProcessor()).run()
     return time.perf_counter() - start
 
 

@@ -15,7 +15,7 @@ from psycopg import sql
 from bench.installation import Installation
 from jobs import services
 from jobs.catalog import trash
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.migrate import enqueue as migrate_enqueue
 from jobs.models import BackupJob, Database, QueuedJob, Storage

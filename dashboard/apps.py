@@ -16,7 +16,10 @@ class DashboardConfig(AppConfig):
 
         from dashboard.accounts import login, sessions, throttle
         from dashboard.events import middleware
+        from dashboard.wiring.hooks import WiredHooks
+        from jobs.queue import hooks
 
+        hooks.installed = WiredHooks()
         middleware.connect_signals()
         user_logged_in.connect(login.refuse_unverified_login, dispatch_uid="dashboard.second_factor")
         user_logged_in.connect(sessions.store_login_info, dispatch_uid="dashboard.sessions")

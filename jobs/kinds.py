@@ -1,41 +1,44 @@
-"""The registry of job kinds. CONTRIBUTING.md shows how to add one.
+"""The kinds of job, and what differs between them. CONTRIBUTING.md shows how to add one.
 
-A job's kind is not stored. It follows from three things that its payload and its history row both show: the
-queue, the mode, and whether the job works on a server with point-in-time recovery (PITR).
+A job's rows in the queue and in the history store the `key` of its kind. `dashboard.wiring.handlers` has the
+code that runs each kind.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from uuid import UUID
 
 from django.urls import reverse
 
-PITR_KEY = "pitr_server_id"  # Only the payloads of PITR jobs have this key.
-REFRESH = "refresh"  # the mode of a schedule's refresh
-ROW_HISTORY = "history"  # the mode of a row history
+PITR_KEY = "pitr_server_id"  # The payloads of PITR jobs name their server under this key.
 
 
 @dataclass(frozen=True)
 class JobKind:
     """One kind of job.
 
-    `name` is the `kind` in JSON and in the filter of the Jobs page, where a PITR job counts as its ordinary
-    counterpart. `label` is the noun in pages and notifications. `processor` is the dotted path of a
-    `jobs.runtime.interface.Processor`, and `rerun` that of a function `(row, *, by)` that enqueues a finished
-    job again and returns the new id.
+    `key` is stored, so it must never change. `name` is the `kind` in JSON and in the filter of the Jobs page,
+    where a job with point-in-time recovery (PITR) counts as its ordinary counterpart. `label` is the noun in
+    pages and notifications.
     """
 
+    key: str
     name: str
     label: str
-    queue: str
-    processor: str
-    rerun: str
-    mode: str = ""  # Empty for the kind that takes all other modes of its queue.
+    queue: str = "restore"
+    mode: str = ""  # the `mode` of all its jobs, unless the user chooses one
     pitr: bool = False  # PITR exposes a whole server, so only superusers see such jobs.
     writes: bool = False  # It changes a target database.
+    names_target: bool = False  # It is named after its target although it does not change it.
+    preposition: str = "of"  # as in "restore into shop"
+    reports_success: bool = True  # Channels can be notified of its success.
+    undo_warning: str = ""
     phases: tuple[str, ...] = ()  # in order, without those that depend on the job's options
     log_name: str = ""  # the `kind` in log lines, if that is not `name`
+
+    def __str__(self) -> str:
+        return self.key
 
     @property
     def title(self) -> str:
@@ -47,133 +50,88 @@ class JobKind:
             return self.title.removesuffix("y") + "ies"
         return self.title + ("es" if self.title.endswith("sh") else "s")
 
-    @property
-    def modes(self) -> list[str]:
-        """The modes that mark the kinds with this name, or none if they take all other modes."""
-        return sorted({kind.mode for kind in KINDS if kind.name == self.name and kind.mode})
-
     def url(self, job_id: UUID | str) -> str:
         """Return the address of a job's page, which also exists while the job is queued."""
         return reverse(f"admin:jobs_{self.queue}job_change", args=[job_id])
 
 
-_REPLAY = ("unpacking", "verifying", "replaying", "dumping")
-KINDS = (
-    JobKind(
-        name="backup",
-        label="backup",
-        queue="backup",
-        processor="jobs.backup.processor.BackupProcessor",
-        rerun="jobs.backup.enqueue.rerun_backup",
-        phases=("dumping",),
-    ),
-    JobKind(
-        name="restore",
-        label="restore",
-        queue="restore",
-        processor="jobs.restore.processor.RestoreProcessor",
-        rerun="jobs.restore.enqueue.rerun_restore",
-        writes=True,
-        phases=("reading", "restoring"),
-    ),
-    JobKind(
+KINDS: dict[str, JobKind] = {}
+
+
+def _add(kind: JobKind) -> JobKind:
+    KINDS[kind.key] = kind
+    return kind
+
+
+_LOAD, _REPLAY = ("reading", "restoring"), ("unpacking", "verifying", "replaying", "dumping")
+
+BACKUP = _add(JobKind("backup", "backup", "backup", queue="backup", phases=("dumping",)))
+RESTORE = _add(JobKind("restore", "restore", "restore", writes=True, preposition="into", phases=_LOAD))
+MIGRATION = _add(
+    replace(
+        RESTORE,
+        key="migration",
         name="migration",
         label="migration",
         queue="migration",
-        processor="jobs.migrate.processor.MigrationProcessor",
-        rerun="jobs.migrate.enqueue.rerun_migration",
-        writes=True,
         phases=("restoring",),
-    ),
-    JobKind(
-        name="drill",
-        label="drill",
-        queue="restore",
-        processor="jobs.drill.processor.DrillProcessor",
-        rerun="jobs.drill.enqueue.rerun_drill",
-        mode="drill",
-        phases=("reading", "restoring", "analyzing", "comparing"),
-    ),
-    JobKind(
-        name="backup",
+    )
+)
+DRILL = _add(JobKind("drill", "drill", "drill", mode="drill", phases=(*_LOAD, "analyzing", "comparing")))
+BASE_BACKUP = _add(
+    replace(
+        BACKUP,
+        key="base_backup",
         label="base backup",
-        queue="backup",
-        processor="jobs.pitr.base_backup.processor.BaseBackupProcessor",
-        rerun="jobs.pitr.base_backup.enqueue.rerun_base_backup",
         pitr=True,
         phases=("checkpoint", "copying", "storing WAL"),
         log_name="base_backup",
-    ),
-    JobKind(
-        name="restore",
-        label="recovery",
-        queue="restore",
-        processor="jobs.pitr.recovery.processor.RecoveryProcessor",
-        rerun="jobs.pitr.recovery.enqueue.rerun_recovery",
-        pitr=True,
-        writes=True,
-        phases=(*_REPLAY, "reading", "restoring"),
-        log_name="recovery",
-    ),
-    JobKind(
-        name="drill",
-        label="recovery drill",
-        queue="restore",
-        processor="jobs.row_history.drill.DrillWithRows",
-        rerun="jobs.drill.recovery.enqueue.rerun_pitr_drill",
-        mode="drill",
-        pitr=True,
-        phases=_REPLAY,
-    ),
-    *(
-        JobKind(
-            name="repair",
-            label=label,
-            queue="restore",
-            processor="jobs.repair.processor.RepairProcessor",
-            rerun="jobs.repair.enqueue.rerun_repair",
-            mode=mode,
-            pitr=pitr,
-            writes=mode == "repair",
-        )
-        for mode, label in (("repair", "repair"), ("preview", "repair preview"))
-        for pitr in (False, True)
-    ),
-    JobKind(
-        name="refresh",
-        label="refresh",
-        queue="restore",
-        processor="schedules.refresh.processor.RefreshProcessor",
-        rerun="schedules.refresh.enqueue.rerun_refresh",
-        mode=REFRESH,
-        writes=True,
-        phases=("reading", "restoring", "scrubbing"),
-    ),
-    JobKind(
-        name="history",
-        label="row history",
-        queue="restore",
-        processor="jobs.row_history.processor.HistoryProcessor",
-        rerun="jobs.row_history.enqueue.rerun_history",
-        mode=ROW_HISTORY,
-        pitr=True,
-        phases=("unpacking", "replaying", "reading WAL"),
-    ),
+    )
 )
+RECOVERY = _add(
+    replace(RESTORE, key="recovery", label="recovery", pitr=True, phases=_REPLAY + _LOAD, log_name="recovery")
+)
+RECOVERY_DRILL = _add(replace(DRILL, key="recovery_drill", label="recovery drill", pitr=True, phases=_REPLAY))
+REPAIR = _add(JobKind("repair", "repair", "repair", mode="repair", writes=True))
+WAL_REPAIR = _add(replace(REPAIR, key="wal_repair", pitr=True))
+PREVIEW = _add(
+    JobKind("preview", "repair", "repair preview", mode="preview", names_target=True, reports_success=False)
+)
+WAL_PREVIEW = _add(replace(PREVIEW, key="wal_preview", pitr=True))
+REFRESH = _add(
+    JobKind(
+        "refresh",
+        "refresh",
+        "refresh",
+        mode="refresh",
+        writes=True,
+        preposition="into",
+        undo_warning="The data from before the refresh may hold values that were not scrubbed",
+        phases=(*_LOAD, "scrubbing"),
+    )
+)
+ROW_HISTORY = _add(
+    JobKind(
+        "row_history",
+        "history",
+        "row history",
+        mode="history",
+        pitr=True,
+        names_target=True,
+        reports_success=False,
+        phases=("unpacking", "replaying", "reading WAL"),
+    )
+)
+
+DRILLS, REPAIRS, PREVIEWS = (DRILL, RECOVERY_DRILL), (REPAIR, WAL_REPAIR), (PREVIEW, WAL_PREVIEW)
+# The kinds that users other than superusers may see. Those of a later release are not among them.
+UNRESTRICTED = [kind for kind in KINDS.values() if not kind.pitr]
 # The first kind with each name, which stands for the others in filters.
-BY_NAME = {kind.name: next(each for each in KINDS if each.name == kind.name) for kind in KINDS}
-MARKING_MODES = tuple(dict.fromkeys(kind.mode for kind in KINDS if kind.mode))
+BY_NAME = {
+    kind.name: next(each for each in KINDS.values() if each.name == kind.name) for kind in KINDS.values()
+}
 
 
-def find_kind(queue: str, mode: object, pitr: bool) -> JobKind:
-    """Return the kind of a job. `mode` may be any JSON value, because a payload is not validated."""
-    matching = [kind for kind in KINDS if kind.queue == queue and kind.mode in ("", mode)]
-    return max(matching, key=lambda kind: (kind.mode != "", kind.pitr == pitr))
-
-
-def kind_of_payload(queue: str, payload: object) -> JobKind:
-    return find_kind(queue, payload.get("mode") if isinstance(payload, dict) else None, is_pitr(payload))
-
-
-def is_pitr(payload: object) -> bool:
-    return isinstance(payload, dict) and PITR_KEY in payload
+def stored_kind(key: str) -> JobKind:
+    """Return the kind with a stored key. During an upgrade, that may be one of the next release."""
+    return KINDS.get(key) or JobKind(key, key, key, pitr=True)

@@ -13,7 +13,7 @@ from django.contrib.auth.models import User
 from jobs.access.audit import record_action
 from jobs.access.roles import is_backup_only, is_database_limited, visible_to
 from jobs.catalog.storages import usable_storages
-from jobs.databases.conninfo import set_connection
+from jobs.connections.conninfo import set_connection
 from jobs.databases.lookup import find_database
 from jobs.errors import Forbidden, NotFound, ServiceError
 from jobs.models import Database, Storage

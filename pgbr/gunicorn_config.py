@@ -45,7 +45,8 @@ def post_worker_init(worker: Any) -> None:
     from django.conf import settings
 
     from dashboard.events import hub
-    from dashboard.server import fallback_notifier, memory
+    from dashboard.health import fallback_notifier
+    from dashboard.server import memory
     from pgbr import env_file
     from pgbr.storage.s3 import client
 

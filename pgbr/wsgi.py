@@ -16,6 +16,8 @@ _django = get_wsgi_application()
 import_module(settings.ROOT_URLCONF)  # Load the admin now, so that a broken one fails at start-up.
 # Load the deferred services too. After an upgrade, their files would no longer match the running code.
 getmembers(import_module("jobs.services"))
+import dashboard.wiring.handlers  # noqa: E402, F401
+
 CHARSET = re.compile(r";\s*charset\s*=\s*(\"[^\"]*\"|[^;]*)", re.IGNORECASE)
 
 

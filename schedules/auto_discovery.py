@@ -18,8 +18,8 @@ from django.db import connection, transaction
 from django.db.models import F, Q
 from django.db.models.functions import Now
 
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import discovery
-from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase, Registrar, ServerListing
 from jobs.databases.editing import unique_name
 from jobs.metadata.connections import is_outage
@@ -66,8 +66,8 @@ class ScanResult:
     known: list[str] = field(default_factory=list)
 
 
-def template_choices(owner: User) -> list[tuple[str, str]]:
-    """Return (id, name) for each schedule that can be the template for new databases."""
+def schedule_choices(owner: User) -> list[tuple[str, str]]:
+    """Return (id, name) for each of the owner's schedules."""
     found = Schedule.objects.filter(user_id=owner.pk).order_by("name").values_list("id", "name")
     return [(str(schedule), name) for schedule, name in found]
 

@@ -19,8 +19,9 @@ from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.models.queue import QueueStatus
 from jobs.queue.cancel import cancel_reruns
-from jobs.queue.finish import Sequel, retry_delay
+from jobs.queue.finish import retry_delay
 from jobs.queue.history import record_event
+from jobs.queue.hooks import Sequel
 from jobs.queue.job import RERUN_KEY, Job, queued_reruns
 from jobs.services import ServiceError
 from pgbr.invocation import command

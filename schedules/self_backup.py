@@ -11,9 +11,10 @@ from django.db.models import Count, Q
 from jobs.access.audit import record_action
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import fallback_storage, lacks_default
-from jobs.databases import metadata_database, registration
+from jobs.connections import metadata_database
+from jobs.connections.metadata_database import own_identity
+from jobs.databases import registration
 from jobs.databases.editing import unique_name
-from jobs.databases.metadata_database import own_identity
 from jobs.errors import Forbidden
 from jobs.models import Database, Storage
 from jobs.models.scope_queries import is_full

@@ -1,6 +1,6 @@
 """The alerts that one detector of problems causes."""
 
-from dashboard.health.pitr_detectors import server_problems
+from dashboard.health.pitr_problems import server_problems
 from dashboard.health.problems import Scope
 
 

@@ -1,6 +1,7 @@
 """Settings for a worker that runs every maintenance task twice a second, with the usual leases and ages."""
 
 from pgbr.settings import *  # noqa: F403
-from pgbr.settings import UPKEEP_DUTIES
+from pgbr.settings import INSTALLED_APPS
 
-UPKEEP_DUTIES = [(path, group, 0.5) for path, group, _ in UPKEEP_DUTIES]
+LONGEST_INTERVAL = 0.5
+INSTALLED_APPS = [*INSTALLED_APPS, "tests.eager.Eager"]

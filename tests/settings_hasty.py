@@ -1,7 +1,7 @@
 """Settings that run upkeep tasks at least once a second and shorten delays too long for a test."""
 
 from pgbr.settings import *  # noqa: F403
-from pgbr.settings import INSTALLED_APPS, UPKEEP_DUTIES
+from pgbr.settings import INSTALLED_APPS
 
-UPKEEP_DUTIES = [(path, pace, min(seconds, 1.0)) for path, pace, seconds in UPKEEP_DUTIES]
-INSTALLED_APPS = [*INSTALLED_APPS, "tests.hasty.Hasty"]
+LONGEST_INTERVAL = 1.0
+INSTALLED_APPS = [*INSTALLED_APPS, "tests.hasty.Hasty", "tests.eager.Eager"]

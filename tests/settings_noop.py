@@ -1,5 +1,6 @@
 """Settings with no-op processors, for testing the queue and the worker."""
 
 from pgbr.settings import *  # noqa: F403
+from pgbr.settings import INSTALLED_APPS
 
-PROCESSORS = dict.fromkeys(["backup", "restore", "migration"], "tests.processors_for_tests.Noop")
+INSTALLED_APPS = [*INSTALLED_APPS, "tests.idle.Idle"]

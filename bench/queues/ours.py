@@ -1,4 +1,4 @@
-"""pgbr's queue, including history rows and the timeline. `work` runs `manage.py runworker`."""
+"""pgbr's queue, including history rows and the timeline. `work` runs a worker with a no-op processor."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 from bench.queues.wire import CONCURRENCY, URL, parse_command, pings
 
 os.environ["DATABASE_URL"] = os.environ[URL]
-os.environ["DJANGO_SETTINGS_MODULE"] = "bench.queues.settings"
+os.environ["DJANGO_SETTINGS_MODULE"] = "pgbr.settings"
 
 import django
 
@@ -17,8 +17,11 @@ from django.contrib.auth.models import User  # noqa: E402
 from django.core.management import call_command  # noqa: E402
 from django.db import transaction  # noqa: E402
 
+from bench.queues.noop import Noop  # noqa: E402
+from dashboard.wiring.upkeep import TASKS  # noqa: E402
 from jobs import services  # noqa: E402
 from jobs.models import Database  # noqa: E402
+from jobs.worker.supervisor import create_supervisor  # noqa: E402
 
 
 def enqueue() -> None:
@@ -38,7 +41,7 @@ def main() -> None:
     elif order == "ping":
         pings(enqueue)
     elif order == "work":
-        call_command("runworker", queue=["backup"], concurrency=CONCURRENCY)
+        create_supervisor(["backup"], CONCURRENCY, Noop(), TASKS).run()
 
 
 if __name__ == "__main__":

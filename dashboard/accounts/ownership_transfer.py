@@ -36,7 +36,7 @@ from jobs.access.roles import (
 )
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import stored_private_keys
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Forbidden, ServiceError
 from jobs.models import BackupCopy, Database, PitrServer, QueuedJob, Storage, UsageSample
 from jobs.models.api import ApiToken, IdempotencyKey

@@ -13,7 +13,7 @@ from django.contrib.auth.models import User
 from django.db.models import Model, Q, QuerySet
 
 from jobs.catalog import expired_runs
-from jobs.kinds import PITR_KEY
+from jobs.kinds import UNRESTRICTED
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -66,7 +66,7 @@ class TransferScope:
         A restore belongs with its target, because that is where it is undone. A point-in-time recovery
         stays, because only a superuser may own one.
         """
-        return self._in_scope(RestoreJob, Q(database__in=self.database_ids or (), recovery__isnull=True))
+        return self._in_scope(RestoreJob, Q(database__in=self.database_ids or (), kind__in=UNRESTRICTED))
 
     def migrations(self) -> QuerySet[MigrationJob]:
         return self._in_scope(MigrationJob, Q(target_database__in=self.database_ids or ()))
@@ -74,7 +74,7 @@ class TransferScope:
     def jobs(self) -> QuerySet[QueuedJob]:
         ids = self._database_id_strings()
         ours = Q(payload__database_id__in=ids) | Q(payload__target_database_id__in=ids)
-        return self._in_scope(QueuedJob, ours & ~Q(payload__has_key=PITR_KEY))
+        return self._in_scope(QueuedJob, ours & Q(kind__in=UNRESTRICTED))
 
     def uploads(self) -> QuerySet[Upload]:
         return self._in_scope(Upload, Q(pk__in=()))

@@ -28,7 +28,7 @@ from dashboard.api.restores import (
 )
 from dashboard.api.schemas import Job, RequestBody
 from dashboard.api_errors import ApiError
-from dashboard.health.detectors.pitr import status_with_problems
+from dashboard.health.pitr_status import status_with_problems
 from jobs import services
 from jobs.drill.recovery.enqueue import enqueue_pitr_drill
 from jobs.errors import Conflict, ServiceError

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field, create_model
 
 from dashboard.api.restores import Finding
 from dashboard.api.schemas import Id, RequestBody, Time
-from dashboard.health.detectors.pitr import Kind
+from dashboard.health.pitr_kinds import PITR_KINDS
 from dashboard.resources.base import AcceptUnencrypted, declaration, fields_of
 from dashboard.resources.pitr import PitrServerSettings
 from jobs.pitr.setup import options
@@ -92,7 +92,7 @@ class PitrDrill(BaseModel):
 
 
 class PitrProblem(BaseModel):
-    kind: Kind
+    kind: str = Field(json_schema_extra={"enum": [kind.short_key for kind in PITR_KINDS]})
     level: Literal["warning", "failed"]
     title: str
     detail: str

@@ -21,10 +21,9 @@ from jobs import services
 from jobs.access.roles import visible_to
 from jobs.catalog.encryption import require_key
 from jobs.catalog.latest import LATEST_PREFIX, choose_backup
-from jobs.databases.conninfo import parse_connection
+from jobs.connections.conninfo import parse_connection
 from jobs.errors import InvalidValue, NotFound, ServiceError
-from jobs.migrate.dump_options import DUMP_OPTIONS
-from jobs.migrate.processor import migration_dump_flags
+from jobs.migrate.dump_options import DUMP_OPTIONS, migration_dump_flags
 from jobs.models import BackupJob, Database, Upload
 from jobs.requests.approval import Blocked, Checked, NotConfirmed, check_order
 from jobs.requests.build import MAX_KEY_CHARS, Choices, build_migration, build_restore, read_choices

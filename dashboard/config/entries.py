@@ -12,7 +12,7 @@ from dashboard.config.document import REFERENCE, Document, KeyPath, Problem, unk
 from dashboard.config.references import ORDER, Key
 from dashboard.resources.base import Resource, parse_settings
 from dashboard.resources.field_names import as_fields
-from jobs.databases.metadata_database import PLACEHOLDER_URL
+from jobs.connections.metadata_database import PLACEHOLDER_URL
 from jobs.errors import InvalidValue
 from jobs.restore.refresh.script import read_script
 from pgbr.postgres.dump.options import BY_NAME as DUMP_OPTIONS

@@ -1,5 +1,5 @@
-"""The health of the installation: current problems and the checks of `doctor`.
+"""The health of the installation: current problems, the state of each database, and the checks of `doctor`.
 
-`pgbr.settings.PROBLEM_DETECTORS` builds one list of problems for the Overview, notifications, `doctor` and
-the metrics.
+`current` builds the one list of problems from `detectors`. `overview`, `doctor`, `notifying` and the metrics
+present it.
 """

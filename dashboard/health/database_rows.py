@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -11,7 +11,6 @@ from functools import cached_property
 from typing import Any
 from uuid import UUID
 
-from django.contrib.auth.models import User
 from django.db.models import (
     BooleanField,
     Case,
@@ -28,11 +27,14 @@ from django.db.models import (
 from django.db.models.functions import JSONObject, Left
 from django.utils import timezone
 
+from dashboard.health.pitr_problems import servers_with_problems
 from dashboard.health.problem_kinds import Severity
-from dashboard.health.problems import Problem
-from dashboard.health.protection import is_only_target
-from dashboard.health.schedule_summaries import ScheduleSummary
+from dashboard.health.problems import Problem, Scope
+from dashboard.health.protection import is_only_target, stalled_databases, unreachable_databases
+from dashboard.health.schedule_summaries import ScheduleSummary, summarize_by_database
 from jobs.access.roles import owner_label
+from jobs.alarms.incidents import Incident
+from jobs.alarms.recent import recent_incidents
 from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
 from jobs.catalog.compiled_columns import compiled_columns
 from jobs.catalog.usable_copies import not_lost, surviving_copies
@@ -40,8 +42,8 @@ from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import DrillOutcome, Status
 from jobs.models.scope_queries import has_data, preferred_value
 from jobs.models.storage import CopyState
-from jobs.services import visible_to
-from pgbr.postgres.dump.scope import Scope, scope_of
+from pgbr.postgres.dump.scope import Scope as DumpScope
+from pgbr.postgres.dump.scope import scope_of
 from pgbr.util.text import format_age
 
 MAX_ERROR_CHARS = 400  # Error messages are truncated to this many characters.
@@ -123,7 +125,7 @@ class BackupSummary:
     flags: object = None
 
     @cached_property
-    def scope(self) -> Scope:
+    def scope(self) -> DumpScope:
         return scope_of(self.flags)
 
 
@@ -187,26 +189,19 @@ class DatabaseRow:
         return self.good.completed_at if self.good else None
 
 
-def database_rows(
-    user: User,
-    schedules: Mapping[UUID, ScheduleSummary],
-    changed: Container[UUID] = (),
-    stalled: Container[UUID] = (),
-    unreachable: Container[UUID] = (),
-) -> list[DatabaseRow]:
-    """Return a row for each database the user can see, worst state first. Uses one query.
-
-    `changed` has the ids of those with a recent drop or large change, `stalled` of those whose recovery
-    window is not advancing, and `unreachable` of those whose server does not answer.
-    """
-    found: list[Any] = list(_annotated_databases(user))
+def database_rows(scope: Scope) -> list[DatabaseRow]:
+    """Return a row for each database that the viewer can see, worst state first. Use it with `Scope.load`."""
+    schedules = summarize_by_database(scope)
+    stalled, unreachable = stalled_databases(scope), unreachable_databases(scope)
+    changed = {database.pk for database, incident in scope.load(recent_changes) if incident.is_open}
+    found: list[Any] = list(_annotated_databases(scope))
     rows = [
         DatabaseRow(
             one,
             _parse(one.good),
             _parse(_deciding_run(one.run, one.data_run)),
             schedules.get(one.pk, ScheduleSummary()),
-            "" if one.user_id == user.pk else owner_label(one.owner_name),
+            "" if scope.viewer and one.user_id == scope.viewer.pk else owner_label(one.owner_name),
             one.version_num,
             one.has_url,
             one.is_target,
@@ -219,6 +214,11 @@ def database_rows(
         for one in found
     ]
     return _worst_first(rows)
+
+
+def recent_changes(scope: Scope) -> list[tuple[Database, Incident]]:
+    """Return the last day's drops and large changes, including routine ones. Use it with `Scope.load`."""
+    return recent_incidents(scope.viewer, with_routine=True) if scope.load(servers_with_problems) else []
 
 
 def mark_problems(rows: Iterable[DatabaseRow], problems: Iterable[Problem]) -> list[DatabaseRow]:
@@ -235,10 +235,10 @@ def _worst_first(rows: Iterable[DatabaseRow]) -> list[DatabaseRow]:
     return sorted(rows, key=lambda row: (order[row.state], row.database.name, row.database.user_id))
 
 
-def _annotated_databases(user: User) -> QuerySet[Database]:
-    """Return the databases the user can see, annotated with their latest backups."""
+def _annotated_databases(scope: Scope) -> QuerySet[Database]:
+    """Return the databases that the viewer can see, annotated with their latest backups."""
     columns = ("name", "user_id", "created_at", "storage_id", "added_for_restore")
-    visible = visible_to(user, Database.objects.only(*columns))
+    visible = scope.visible(Database.objects.only(*columns))
     return visible.annotate(
         **_backup_columns(),
         owner_name=F("user__username"),

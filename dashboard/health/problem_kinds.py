@@ -1,11 +1,13 @@
-"""The kinds of problems: one row each, with its severity and its wording in every interface."""
+"""The kinds of problems: one row each, with its severity and its wording in every interface.
+
+Those of point-in-time recovery are in `pitr_kinds`.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
 
-from dashboard.health.detectors.pitr import PREDICATES, WARNINGS, Kind
 from jobs.models.notification import EventKind
 from pgbr.invocation import command
 
@@ -42,7 +44,7 @@ class ProblemKind:
     - `one` follows a name ("shop" + "is overdue"), and `many` a count ("12" + "schedules are overdue").
     - `noun`: the start of its title. This template may contain {name} and the keys of `Problem.facts`.
     - `notice`: its notification, if it has one.
-    - `check`: the template of its check's name in doctor. It is empty if another check covers the problem.
+    - `check`: the template of its check's name in doctor. It is empty if a check of its own covers it.
     - `fails_doctor`: false if doctor only warns, whatever the severity.
     - `button`: the label of the button for `Problem.post_url`.
     """
@@ -54,13 +56,18 @@ class ProblemKind:
     remedy: str
     noun: str = "{name}"
     notice: Notice | None = None
-    check: str = ""
+    check: str = "backups of {name!r}"
     fails_doctor: bool = True
     button: str = ""
 
     @property
     def label(self) -> str:
         return {Severity.BAD: "Problem", Severity.WARN: "Warning", Severity.NOTE: "Hint"}[self.level]
+
+    @property
+    def short_key(self) -> str:
+        """The key in the status and the metrics of one server."""
+        return self.key.removeprefix("pitr_")
 
 
 _START_WORKER = f"Start a worker with `{command('runworker')}`."
@@ -70,16 +77,16 @@ _UNHEALTHY = Notice("storage", EventKind.STORAGE, "{noun} is healthy again", "{n
 
 NO_WORKERS = ProblemKind(
     "no_workers", Severity.BAD, "", "workers are missing", _START_WORKER,
-    notice=Notice("workers", EventKind.NO_WORKER, "A worker is running again"),
+    notice=Notice("workers", EventKind.NO_WORKER, "A worker is running again"), check="",
 )  # fmt: skip
 QUEUE_WITHOUT_WORKER = ProblemKind(
     "queue_without_worker", Severity.BAD, "has no worker", "queues have no worker", _START_WORKER,
-    notice=Notice("worker", EventKind.NO_WORKER, "{name} has a worker again"),
+    notice=Notice("worker", EventKind.NO_WORKER, "{name} has a worker again"), check="",
 )  # fmt: skip
 NO_UPKEEP = ProblemKind(
     "no_upkeep", Severity.BAD, "has no worker", "workers are missing", _START_WORKER,
     notice=Notice("worker", EventKind.NO_WORKER, "Schedules are running again",
-                  "No worker is running schedules"),
+                  "No worker is running schedules"), check="",
 )  # fmt: skip
 DUMP_BLOCKING = ProblemKind(
     "dump_blocking", Severity.BAD, "is blocking other sessions", "jobs are blocking other sessions",
@@ -92,11 +99,11 @@ NO_STORAGE = ProblemKind(
 )  # fmt: skip
 STORAGE_TEST_FAILED = ProblemKind(
     "storage_test_failed", Severity.BAD, "failed its last test", "storages failed their last test",
-    "Fix the error, then test the storage again.", _STORAGE, _UNHEALTHY,
+    "Fix the error, then test the storage again.", _STORAGE, _UNHEALTHY, check="storage {name!r}",
 )  # fmt: skip
 SWEEP_FAILED = ProblemKind(
     "scan_failed", Severity.BAD, "could not be scanned", "storages could not be scanned",
-    "Test the storage to check that it is reachable.", _STORAGE, _UNHEALTHY,
+    "Test the storage to check that it is reachable.", _STORAGE, _UNHEALTHY, check="scan of {name!r}",
 )  # fmt: skip
 WRONG_DIRECTORY = ProblemKind(
     "wrong_directory", Severity.BAD, "is not available to a worker", "storages are not available to a worker",
@@ -134,7 +141,7 @@ HOST_UNSEEN = ProblemKind(
 )  # fmt: skip
 NO_SURVIVOR = ProblemKind(
     "no_survivor", Severity.BAD, "has no surviving backup", "databases have no surviving backup",
-    "Back it up to another storage now.", check="backups of {name!r}",
+    "Back it up to another storage now.",
     notice=Notice("survivor", EventKind.STORAGE, "The alert that {name} has no surviving backup has ended"),
 )  # fmt: skip
 COPIES_CORRUPT = ProblemKind(
@@ -152,36 +159,37 @@ BACKUP_SHRANK = ProblemKind(
 SCHEDULE_BROKEN = ProblemKind(
     "schedule_broken", Severity.BAD, "cannot run", "schedules cannot run",
     "Edit the schedule to fix the error.", _SCHEDULE,
-    Notice("broken", EventKind.OVERDUE, "{noun} can run again"),
+    Notice("broken", EventKind.OVERDUE, "{noun} can run again"), check="",
 )  # fmt: skip
 SCHEDULE_OVERDUE = ProblemKind(
     "schedule_overdue", Severity.BAD, "is overdue", "schedules are overdue",
     "Check that a worker is running and that the queue is not blocked.",
-    _SCHEDULE, Notice("overdue", EventKind.OVERDUE, "{noun} is no longer overdue"),
+    _SCHEDULE, Notice("overdue", EventKind.OVERDUE, "{noun} is no longer overdue"), check="",
 )  # fmt: skip
 SCHEDULE_FAILING = ProblemKind(
     "schedule_failing", Severity.BAD, "keeps failing", "schedules keep failing",
-    "Check the schedule's last run. Other backups of the database succeed.", _SCHEDULE,
+    "Check the schedule's last run. Other backups of the database succeed.", _SCHEDULE, check="",
 )  # fmt: skip
 SCHEDULE_DRILL_FAILED = ProblemKind(
     "schedule_drill_failed", Severity.BAD, "did not pass its last drill",
     "schedules did not pass their last drill",
-    "Fix the cause shown on the drill's page, then run a drill of the newest backup.", _SCHEDULE,
+    "Fix the cause shown on the drill's page, then run a drill of the newest backup.", _SCHEDULE, check="",
 )  # fmt: skip
 SCHEDULE_REFRESH_FAILED = ProblemKind(
     "schedule_refresh_failed", Severity.BAD, "could not refresh its target",
     "schedules could not refresh their targets", "Fix the cause, then run the schedule again.", _SCHEDULE,
+    check="",
 )  # fmt: skip
 COPIES_LAGGING = ProblemKind(
     "copies_lagging", Severity.WARN, "has failed or late copies", "schedules have failed or late copies",
     "Test the schedule's additional storages.", _SCHEDULE,
     Notice("copies", EventKind.STORAGE, "Copies of schedule {name} ({database}) are up to date",
-           "Copies of schedule {name} ({database}) are lagging"),
+           "Copies of schedule {name} ({database}) are lagging"), check="",
 )  # fmt: skip
 RETENTION_FAILED = ProblemKind(
     "retention_failed", Severity.WARN, "cannot delete expired backups",
     "schedules cannot delete expired backups",
-    "Fix the error. Retention is retried automatically.", _SCHEDULE,
+    "Fix the error. Retention is retried automatically.", _SCHEDULE, check="",
 )  # fmt: skip
 NO_SELF_BACKUP = ProblemKind(
     "no_metadata_backup", Severity.WARN, "is not backed up", "are not backed up",
@@ -209,7 +217,6 @@ KEPT_SLOTS = ProblemKind(
     check="slots of previous databases",
 )  # fmt: skip
 
-# These kinds appear only on the Overview, which derives them from the user's databases and channels.
 BACKUP_FAILED = ProblemKind(
     "backup_failed", Severity.BAD, "could not be backed up", "databases could not be backed up",
     "Open the job for details, fix the cause, and run the backup again.",
@@ -217,16 +224,17 @@ BACKUP_FAILED = ProblemKind(
 BACKUP_FAILED_DRILL = ProblemKind(
     "backup_failed_drill", Severity.BAD, "has a backup that failed its drill",
     "databases have a backup that failed its drill",
-    "Review the drill's findings, then run a new backup.",
+    "Review the drill's findings, then run a new backup.", check="latest backups",
 )  # fmt: skip
 BACKUP_CORRUPT = ProblemKind(
     "backup_damaged", Severity.BAD, "has a corrupt latest backup", "databases have a corrupt latest backup",
-    "No intact copy is left. Check the storage, then run a new backup.",
+    "No intact copy is left. Check the storage, then run a new backup.", check="latest backups",
 )  # fmt: skip
 CLIENT_TOOLS_TOO_OLD = ProblemKind(
     "client_tools_too_old", Severity.BAD, "is newer than the client tools",
     "databases are newer than the client tools of any worker",
     f"Install newer tools on the workers, for example with `{command('pgtools install MAJOR')}`.",
+    check="tools for {name!r}",
 )  # fmt: skip
 NOT_SWITCHED = ProblemKind(
     "not_switched", Severity.BAD, "was restored on a new server, but not switched over",
@@ -236,6 +244,7 @@ NOT_SWITCHED = ProblemKind(
 NO_URL = ProblemKind(
     "no_url", Severity.WARN, "has no connection URL", "databases have no connection URL",
     "Enter the URL on the database's page. Databases imported from a storage have none.",
+    check="database {name!r}",
 )  # fmt: skip
 NO_GOOD_BACKUP = ProblemKind(
     "no_good_backup", Severity.WARN, "has no successful dump", "databases have no successful dump",
@@ -253,11 +262,11 @@ NO_FULL_BACKUP = ProblemKind(
 DATABASES_VANISHED = ProblemKind(
     "databases_vanished", Severity.WARN, "has databases missing from its server",
     "servers have missing databases",
-    "Check whether they were dropped on purpose.",
+    "Check whether they were dropped on purpose.", check="discovery on {name!r}",
 )  # fmt: skip
 DISCOVERY_FAILED = ProblemKind(
     "discovery_failed", Severity.WARN, "has an auto-discovery error", "servers have auto-discovery errors",
-    "See the database's page for details.",
+    "See the database's page for details.", check="discovery on {name!r}",
 )  # fmt: skip
 NO_OFFSITE_COPY = ProblemKind(
     "no_offsite_copy", Severity.WARN, "has no off-site copy of its latest backup",
@@ -267,7 +276,7 @@ NO_OFFSITE_COPY = ProblemKind(
 NOTIFICATION_FAILED = ProblemKind(
     "notification_failed", Severity.WARN, "did not receive its last notification",
     "notification channels are failing",
-    "Check the channel's settings, then send a test message.",
+    "Check the channel's settings, then send a test message.", check="channel {name!r}",
 )  # fmt: skip
 NO_NOTIFICATIONS = ProblemKind(
     "no_notifications", Severity.NOTE, "is notified when a backup fails", "are notified when a backup fails",
@@ -277,58 +286,13 @@ NOT_SCHEDULED = ProblemKind(
     "not_scheduled", Severity.NOTE, "is only backed up manually", "databases are only backed up manually",
     "Add a schedule.",
 )  # fmt: skip
-
-# What follows a count of servers, and what follows a server's name once the problem is resolved. Failed jobs
-# have no resolution, because they are notified from the queue instead.
-_PITR_WORDING = {
-    Kind.NOT_STREAMING: ("are not streaming WAL", "no longer has a streaming problem"),
-    Kind.GAP: ("have gaps in their WAL", ""),
-    Kind.NO_WINDOW: ("have no current recovery window", "no longer lacks a recovery window"),
-    Kind.BASE_BACKUP_FAILED: ("have failed base backups", ""),
-    Kind.BROKEN_CHAIN: (
-        "have lost base backups that incrementals build on", "no longer has unusable incrementals"
-    ),
-    Kind.INCREMENTALS_SKIPPED: (
-        "need a PostgreSQL update for incrementals", "no longer has an alert about skipped incrementals"
-    ),
-    Kind.INCREMENTALS_STOPPED: ("take no incrementals since a failed drill", ""),
-    Kind.SECOND_COPY: ("lack a second copy of their recovery data", "no longer lacks a second copy"),
-    Kind.DRILL_FAILED: ("did not pass their last recovery drill", ""),
-    Kind.ROWS_UNREADABLE: ("have rows that a history cannot read", "no longer has unreadable rows"),
-    Kind.WAL_RETAINED: ("are retaining a lot of WAL", "is no longer retaining a lot of WAL"),
-    Kind.UNLIMITED_WAL: (
-        "do not limit the WAL that their slots keep", "no longer has an alert about unlimited WAL"
-    ),
-    Kind.SLOT_LEFT: ("may still have a replication slot", "no longer has an unused replication slot"),
-    Kind.SLOT_ELSEWHERE: (
-        "may have replication slots on hosts that are not streamed",
-        "no longer has an alert about a slot on another host",
-    ),
-    Kind.SLOT_DROPPED: ("keep losing their replication slots", "no longer keeps losing its replication slot"),
-    Kind.STANDBY: (
-        "are standbys that may be behind their primaries", "no longer has an alert about a standby"
-    ),
-    Kind.DATABASE_MOVED: (
-        "no longer protect databases that have moved",
-        "no longer has an alert about a database that has moved",
-    ),
-    Kind.MISSING_FEATURE: (
-        "need another build of PostgreSQL for recoveries", "no longer needs another build of PostgreSQL"
-    ),
-    Kind.MISSING_LIBRARY: ("need a preloaded library for recoveries", "no longer lacks a preloaded library"),
-}  # fmt: skip
-
-
-def _pitr_kind(kind: Kind, many: str, resolved: str) -> ProblemKind:
-    resolved = resolved and f"{{noun}} {resolved}"
-    if kind is Kind.GAP:
-        resolved = "The alert about a gap in the WAL of {name} has ended"
-    reminds = kind is not Kind.INCREMENTALS_SKIPPED
-    return ProblemKind(
-        f"pitr_{kind}", Severity.WARN if kind in WARNINGS else Severity.BAD, PREDICATES[kind],
-        f"servers {many}", "Each server's page gives the cause and the fix.", "The server {name}",
-        Notice(f"pitr {kind}", EventKind.FAILED, resolved, reminds=reminds) if resolved else None,
-    )  # fmt: skip
-
-
-PITR_KINDS = {kind: _pitr_kind(kind, *wording) for kind, wording in _PITR_WORDING.items()}
+DATA_CHANGED = ProblemKind(
+    "data_changed", Severity.BAD, "had a drop or a large change", "drops and large changes are recent",
+    "If this was a mistake, follow its alarm on the Overview. Otherwise, dismiss it there.",
+    check="changes in {name!r}", fails_doctor=False,
+)  # fmt: skip
+CONFIG_REJECTED = ProblemKind(
+    "config_rejected", Severity.BAD, "was not applied", "configuration files were not applied",
+    "pgbr is running with its previous settings. Correct the file in `PGBR_CONFIG`, then restart pgbr.",
+    check="configuration file",
+)  # fmt: skip

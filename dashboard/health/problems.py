@@ -1,27 +1,22 @@
-"""The list of current problems, which feeds the Overview, notifications, doctor and the metrics.
-
-Each function in PROBLEM_DETECTORS takes a `Scope` and yields problems of the kinds in `problem_kinds`. This
-module also has the state of workers and storages that detectors share with pages and commands.
-"""
+"""A problem, and the scope in which detectors look for them, with its workers and storages."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
 from typing import Any, TypeVar, cast
 from uuid import UUID
 
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import BooleanField, Exists, ExpressionWrapper, Model, OuterRef, Q, QuerySet
-from django.utils.module_loading import import_string
 
-from dashboard.health.problem_kinds import ProblemKind
-from jobs.access.roles import is_backup_only, is_database_limited, sees_all_users, visible_to
+from dashboard.health.problem_kinds import ProblemKind, Severity
+from jobs.access.roles import is_backup_only, is_database_limited, sees_all_users, visible_or_all
 from jobs.catalog.storages import usable_storages
 from jobs.models import Storage, WorkerProcess
+from jobs.models.base import Queue
 from jobs.models.notification import EventKind
 from jobs.notifications.message import Message
 from jobs.notifications.problems import Alert
@@ -70,6 +65,10 @@ class Problem:
         return self.remedy or self.kind.remedy
 
     @property
+    def is_warning(self) -> bool:
+        return self.kind.level is Severity.WARN
+
+    @property
     def title(self) -> str:
         return f"{self.fill('{noun}')} {self.kind.one}".strip()
 
@@ -98,7 +97,7 @@ class Scope:
         self._loaded: dict[object, object] = {}
 
     def visible(self, rows: QuerySet[Row]) -> QuerySet[Row]:
-        return rows if self.viewer is None else visible_to(self.viewer, rows)
+        return visible_or_all(self.viewer, rows)
 
     def load(self, query: Callable[[Scope], Result]) -> Result:
         """Return the result of `query`, which runs only the first time."""
@@ -121,16 +120,6 @@ class Scope:
     def storages(self) -> list[Storage]:
         """The visible storages that are neither declared lost nor awaiting deletion."""
         return [row for row, seen in self.all_storages.items() if seen and not (row.lost_at or row.wiped_at)]
-
-
-def find_problems(scope: Scope) -> list[Problem]:
-    """Return the current problems, likely root causes first."""
-    return [problem for path in settings.PROBLEM_DETECTORS for problem in import_string(path)(scope)]
-
-
-def current_alerts() -> Iterator[Alert]:
-    """Yield an alert for each of the current problems that users are notified of."""
-    yield from filter(None, (problem.as_alert() for problem in find_problems(Scope())))
 
 
 def admin_path(model: str, pk: object) -> str:
@@ -204,3 +193,13 @@ def is_usable(storage: Storage) -> bool | None:
     """Return whether the storage's last test could write and read, or None if it is untested or lost."""
     is_known = isinstance(storage.test_result, dict) and not storage.lost_at
     return not last_test_error(storage) if is_known else None
+
+
+def workers_per_queue(found: Iterable[WorkerState]) -> dict[str, dict[str, int]]:
+    """Return {"workers": live processes, "concurrency": total job slots} for each queue."""
+    counted = {queue: {"workers": 0, "concurrency": 0} for queue in Queue.values}
+    for one in found:
+        if one.is_live and one.role in counted:
+            counted[one.role]["workers"] += 1
+            counted[one.role]["concurrency"] += one.concurrency
+    return counted

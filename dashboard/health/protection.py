@@ -15,8 +15,9 @@ from uuid import UUID
 from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Coalesce, JSONObject
 
-from dashboard.health.detectors.pitr import Kind
-from dashboard.health.pitr_detectors import servers_with_problems
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import servers_with_problems
+from dashboard.health.problem_kinds import ProblemKind
 from dashboard.health.problems import Scope
 from jobs.catalog.backup_queries import drilled_backups, good_backups
 from jobs.catalog.compiled_columns import compiled_columns
@@ -27,15 +28,16 @@ from jobs.models.scope_queries import preferred_value
 from jobs.pitr.drill_state import newest_chain
 from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.servers import name_on_server, server_of
+from jobs.pitr.source.source_access import is_unreachable
 from jobs.pitr.windows import chains_of
 from pgbr.postgres.dump.scope import Scope as DumpScope
 from pgbr.postgres.dump.scope import scope_of
 from pgbr.postgres.dump.standby import MAX_LAG_SECONDS, Standby
 
 # With one of these problems, a recovery is expected to fail.
-UNRECOVERABLE = {Kind.DRILL_FAILED, Kind.MISSING_FEATURE, Kind.MISSING_LIBRARY}
+UNRECOVERABLE = {pitr_kinds.DRILL_FAILED, pitr_kinds.MISSING_FEATURE, pitr_kinds.MISSING_LIBRARY}
 # With one of these, the recovery window does not follow the server.
-STALLED = {Kind.NOT_STREAMING, Kind.NO_WINDOW, Kind.STANDBY}
+STALLED = {pitr_kinds.NOT_STREAMING, pitr_kinds.NO_WINDOW, pitr_kinds.STANDBY}
 
 
 @dataclass(frozen=True)
@@ -122,7 +124,7 @@ def stalled_databases(scope: Scope) -> set[UUID]:
     return {database.pk for database, server in found.items() if problems[server] & STALLED}
 
 
-def _enabled_servers(scope: Scope) -> dict[PitrServer, set[Kind]]:
+def _enabled_servers(scope: Scope) -> dict[PitrServer, set[ProblemKind]]:
     return {
         server: {problem.kind for problem in problems}
         for server, problems in scope.load(servers_with_problems).items()
@@ -182,3 +184,9 @@ def _last_test(backup: dict[str, Any] | None, server: PitrServer | None) -> Rest
     if server and server.drill_at and server.drill_result:
         tests.append(RestoreTest(server.drill_at, server.drill_result))
     return max(tests, key=lambda test: (test.result == DrillOutcome.FAILED, test.at), default=None)
+
+
+def unreachable_databases(scope: Scope) -> set[UUID]:
+    """Return the ids of the databases whose server does not answer WAL streaming, if the viewer may know."""
+    found = scope.load(databases_with_server_problems)
+    return {database.pk for database, server in found.items() if is_unreachable(server)}

@@ -9,8 +9,8 @@ from uuid import UUID
 from django.contrib.postgres.aggregates import BoolOr
 from django.db.models import Min, Q
 
-from dashboard.health.detectors.schedules import blocking_error, unhealthy_schedules
 from dashboard.health.problems import Scope
+from dashboard.health.schedule_problems import blocking_error, unhealthy_schedules
 from jobs.models.scope_queries import has_data
 from schedules.models import Schedule
 

@@ -23,7 +23,6 @@ from typing import NoReturn
 from urllib.parse import urlsplit
 
 import django
-from django.conf import settings
 
 from jobs.worker.signals import WakePipe
 from pgbr import cli, env
@@ -135,9 +134,8 @@ class ChildProcesses:
 def _load_common_code() -> None:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", cli.SETTINGS_MODULE)
     django.setup()
-    from jobs.worker.supervisor import import_children_code  # It needs the models.
+    import dashboard.wiring.worker  # noqa: F401  # It needs the models.
 
-    import_children_code(list(settings.PROCESSORS))
     gc.freeze()  # Otherwise garbage collection in a child would write to, and so copy, every shared page.
 
 

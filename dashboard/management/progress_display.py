@@ -15,7 +15,7 @@ from django.db import connection
 from django.db.utils import InterfaceError, OperationalError
 
 from dashboard.health.problems import live_workers
-from dashboard.management.results import REPLAY_NOTICES, no_worker_message
+from dashboard.management.results import no_worker_message
 from dashboard.management.text import format_seconds, format_size, printable
 from jobs.history import listing
 from jobs.history.listing import JobView
@@ -126,8 +126,7 @@ def _report_blocking(display: _SilentDisplay, view: JobView, *, was_reported: bo
 
 def _report_replay(display: _SilentDisplay, view: JobView, reported: str | None) -> str | None:
     """Print why a revert replays the WAL, while the user can still cancel it, and return that text."""
-    repair = view.repair or {}
-    notice = " ".join(repair[key] for key in REPLAY_NOTICES if repair.get(key))
+    notice = " ".join(view.repair_record.notices)
     if notice and notice != reported:
         display.notice(printable(notice.removeprefix(f"{reported} ")))
     return notice

@@ -17,7 +17,7 @@ from dashboard.management.sample_text import format_samples, format_value
 from dashboard.management.text import format_table, printable
 from jobs.errors import ServiceError
 from jobs.history.listing import JobView
-from jobs.kinds import ROW_HISTORY
+from jobs.kinds import PREVIEWS, REPAIRS, ROW_HISTORY
 from jobs.models.history import Status
 from jobs.repair.checks.permissions import RowValues, find_repair, view_rows
 from jobs.repair.engine.model.headline import headline_of
@@ -67,11 +67,11 @@ class RowsCommand(JobCommand):
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         self._is_unfolded = options["verbosity"] > 1
-        if view.repair and view.ended and self.shows_rows(options):
+        if view.subject.kind in (*REPAIRS, *PREVIEWS) and view.ended and self.shows_rows(options):
             user = self.acting_user(options)
             with suppress(ServiceError):  # The job has no rows, or the user may see only its counts.
                 self._values = view_rows(find_repair(user, view.id), by=user)
-        if view.subject.kind.mode == ROW_HISTORY and view.status == Status.COMPLETED:
+        if view.subject.kind is ROW_HISTORY and view.status == Status.COMPLETED:
             user = self.acting_user(options)
             self._history = view_history(find_history(user, view.id), by=user)
             points = [gap.point for gap in self._history.history.gaps if gap.point]
@@ -87,7 +87,7 @@ class RowsCommand(JobCommand):
     def format_result(self, view: JobView) -> str:
         if self._history:
             return "\n".join([*format_history(self._history, unfolded=self._is_unfolded), *self._recovery])
-        report = recorded_report(view.repair)
+        report = recorded_report(view.repair_record.result)
         values = self._values
         if report is None or values is None:
             groups = ["", *_format_groups(report.groups, [])] if report and report.groups else []

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from datetime import datetime
 from typing import TYPE_CHECKING
 
 from dashboard.management.text import format_elapsed, format_seconds, format_size, format_time, printable
 from jobs.history.listing import JobView
-from jobs.models import PitrServer
+from jobs.kinds import PREVIEWS
 from jobs.models.history import DrillOutcome, Status
+from jobs.models.records import RecoveryRecord
 from jobs.risks.found import FoundRisk
 from jobs.runtime.summaries import is_access_report
 from jobs.times import format_time as format_exact_time
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from jobs.repair.engine.model.advice import Advice
     from jobs.repair.engine.model.nearby import Nearby, NearbyLine, NearbyValues
 
-REPLAY_NOTICES = ("replay_notice", "key_check_notice")  # keys in a job's `repair` column
 
 MAX_WARNINGS = 20
 MAX_UNRELATED = 3
@@ -52,9 +51,10 @@ def format_result(
     if view.subject.kind.writes:
         lines += map(_format_risk, view.found_risks)
     lines += _format_backup(view)
-    if view.recovery and view.recovery.get("stop_lsn"):
-        last = view.recovery.get("last_commit_at")
-        moment = format_exact_time(datetime.fromisoformat(last)) if last else "before the base backup"
+    recovery = RecoveryRecord.read(view.recovery)
+    if recovery.stop_lsn:
+        last = recovery.last_commit_at
+        moment = format_exact_time(last) if last else "before the base backup"
         lines += [f"  last commit recovered: {moment}"]
     lines += _format_repair(view, headline, nearby)
     if view.kept_name:
@@ -107,19 +107,17 @@ def _format_backup(view: JobView) -> list[str]:
 
 def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues]) -> list[str]:
     """Return the lines with the counts of a repair or its preview, and the command that applies a preview."""
-    if view.repair is None:
+    repair = view.repair_record
+    if not repair.result:
         return []
     # These would slow every command that starts a job.
     from jobs.repair.engine.model.advice import Advice
-    from jobs.repair.engine.model.report import STOP_WRITERS
-    from jobs.repair.orders.order import recorded_report
+    from jobs.repair.engine.model.report import STOP_WRITERS, RepairReport
     from jobs.repair.orders.source import method_of
 
-    report = recorded_report(view.repair)
-    if report is None:
-        return []
+    report = RepairReport.from_dict(repair.result)
     advice = Advice(report)
-    is_preview = view.repair["preview"]
+    is_preview = view.subject.kind in PREVIEWS
     lines: list[str] = []
     if report.sequence_statements:
         lines += [f"  {STOP_WRITERS}", *(f"    {escape_controls(one)}" for one in report.sequence_statements)]
@@ -128,7 +126,7 @@ def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues])
     table_label = "preview" if is_preview else "changed"
     for table in report.shown_tables:
         lines += ["  " + printable(f"{table_label} {table.describe(is_preview=is_preview)}")]
-    conflict_label = "skipped" if view.repair["skip_conflicts"] or not is_preview else "conflict:"
+    conflict_label = "skipped" if repair.skip_conflicts or not is_preview else "conflict:"
     for conflict in sorted(report.conflicts, key=lambda one: report.place_of(one.table)):
         lines += ["  " + printable(f"{conflict_label} {conflict}")]
         if is_preview:
@@ -142,11 +140,9 @@ def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues])
             f"  To bring deleted rows back without their edits, add `{printable(report.discard_options)}`."
         ]
     lines += _format_nearby(view, report.nearby, nearby)
-    for key in REPLAY_NOTICES:
-        if notice := view.repair.get(key):
-            lines += [f"  {printable(notice)}"]
+    lines += [f"  {printable(notice)}" for notice in repair.notices]
     if is_preview and (report.has_changes or advice.keep_columns):
-        lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, advice)]
+        lines += [f"  {method_of(repair)}", f"  {report.locking_text}", *_apply_advice(view, advice)]
     elif report.blocked_seconds:
         lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
     elif report.has_changes:
@@ -191,12 +187,16 @@ def _format_nearby_line(line: NearbyLine, values: Sequence[NearbyValues]) -> str
 def _adding(view: JobView, ids: Sequence[str]) -> str:
     """Return the command that previews a job's transactions together with others."""
     from dashboard.management.repair_selection import policy_options, transaction_options
-    from jobs.pitr.servers import repair_names
+    from jobs.pitr.servers import recorded_server, repair_names
 
-    repair = view.repair or {}
-    server = PitrServer.objects.filter(pk=(view.recovery or {})["server_id"]).first()
+    repair = view.repair_record
+    server = recorded_server(RecoveryRecord.read(view.recovery))
     names = repair_names(server, view.database, view.database) if server else [view.database]
-    options = [*transaction_options([*repair["transactions"], *ids]), *policy_options(repair), "--preview"]
+    options = [
+        *transaction_options([*repair.transactions, *ids]),
+        *policy_options(repair.options),
+        "--preview",
+    ]
     return f"{command('repair')} {escape_controls(shlex.join([*names, *options]))}"
 
 
@@ -213,7 +213,7 @@ def _format_risks(preview: JobView, advised_options: str) -> list[str]:
 
 def _apply_advice(view: JobView, advice: Advice) -> list[str]:
     """Return the command that applies a preview. Of a period, the user must say what the mistake was."""
-    repair = view.repair or {}
+    repair = view.repair_record
     report = advice.report
     apply = printable(f"{command('repair')} {shlex.quote(view.database)} --apply {view.id} {advice.options}")
     if not advice.can_apply:
@@ -223,8 +223,7 @@ def _apply_advice(view: JobView, advice: Advice) -> list[str]:
         against = f"{advice.against_skipping} {advice.instead_of_skipping}"
         return ["  " + printable(f"Nothing was changed. {against} {step}, run `{apply}`.")]
     options = "`--table`, `--column`, `--only` or `--where`"
-    selections = ("columns", "groups", "added_selections")
-    if repair.get("until") and not any(repair.get(key) for key in selections):
+    if repair.until and not (repair.columns or repair.groups or repair.added_selections):
         group = report.parts[0].id if len(report.parts) == 1 else "GROUP"
         return [
             f"  Nothing was changed. To revert a group that was a mistake, run `{apply} --group {group}`.",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dashboard.management.base import PgbrCommand, Refused
-from jobs.databases.conninfo import tunnel_key_line
+from jobs.connections.conninfo import tunnel_key_line
 from jobs.models import Database
 from pgbr.invocation import command
 from pgbr.postgres.client.errors import TunnelNotAuthorized

@@ -15,13 +15,19 @@ from dashboard.accounts.bearer import has_metrics_token
 from dashboard.events import hub
 from dashboard.health import problem_kinds
 from dashboard.health.detectors.lost import loss_problems
-from dashboard.health.detectors.schedules import destination_problems, schedule_problems
-from dashboard.health.pitr_detectors import servers_with_problems
-from dashboard.health.problems import Scope, is_usable, roles_without_worker, visible_storages
-from dashboard.monitoring import queries
+from dashboard.health.pitr_problems import servers_with_problems
+from dashboard.health.problems import (
+    Scope,
+    is_usable,
+    roles_without_worker,
+    visible_storages,
+    workers_per_queue,
+)
+from dashboard.health.schedule_problems import destination_problems, schedule_problems
 from jobs.access.roles import is_database_limited, sees_all_users, token_of
 from jobs.catalog.storages import optional_default_storage
 from jobs.models import Storage
+from jobs.models.base import Queue
 from pgbr.invocation import command
 from schedules.models import Schedule
 
@@ -64,7 +70,7 @@ def instance_status(user: User | None) -> dict[str, Any]:
     return {
         "status": state,
         "problems": problems,
-        "queues": queries.workers_per_queue(scope.workers),
+        "queues": workers_per_queue(scope.workers),
         "storages": storages,
         **schedules,
     }
@@ -73,7 +79,7 @@ def instance_status(user: User | None) -> dict[str, Any]:
 def _instance_problems(scope: Scope, storages: list[dict[str, Any]]) -> list[str]:
     """Return a sentence for each queue without a worker, and for a default storage that failed its test."""
     problems: list[str] = []
-    for queue in roles_without_worker(scope.workers, settings.PROCESSORS):
+    for queue in roles_without_worker(scope.workers, Queue.values):
         problems.append(f"No worker is running for {queue} jobs. Start one with `{command('runworker')}`.")
     for storage in storages:
         if storage["default"] and storage["usable"] is False:

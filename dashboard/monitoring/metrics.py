@@ -10,12 +10,11 @@ backups count only if the database has no full one.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.conf import settings
 from django.db import connection
 from django.db.models import Case, Count, F, Min, OuterRef, Q, QuerySet, Subquery, Sum, When
 from django.db.models.expressions import Combinable
@@ -25,10 +24,11 @@ from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from dashboard.health.current import find_problems
 from dashboard.health.detectors.storage_forecast import sas_expiry_of
-from dashboard.health.pitr_detectors import servers_with_problems
-from dashboard.health.problem_kinds import PITR_KINDS
-from dashboard.health.problems import Problem, Scope, find_problems, is_usable
+from dashboard.health.pitr_kinds import PITR_KINDS
+from dashboard.health.pitr_problems import servers_with_problems
+from dashboard.health.problems import Problem, Scope, is_usable
 from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
 from jobs.catalog.directory_reports import reporting_workers, reports_of
 from jobs.catalog.disk_space import last_space
@@ -43,6 +43,7 @@ from jobs.models import (
     UsageSample,
 )
 from jobs.models.activity import REQUEUE_EVENTS
+from jobs.models.base import Queue
 from jobs.models.history import HISTORY, DrillOutcome, Status
 from jobs.models.queue import IN_QUEUE, UNCHECKED, QueueStatus
 from jobs.models.scope_queries import has_data, is_full, preferred_value
@@ -204,7 +205,7 @@ def _queue_metrics() -> Iterable[Metric]:
     due = QueuedJob.objects.filter(status=QueueStatus.PENDING, run_at__lte=Now()).order_by()
     due = due.filter(waits_for__in=("", UNCHECKED))  # More workers would not start a blocked job.
     waits = dict(due.values_list("queue").annotate(waits=Now() - Min("run_at")))
-    for queue in settings.PROCESSORS:
+    for queue in Queue.values:
         for status, label in STATE_LABELS.items():
             gauges.add([queue, label], queue_jobs=found.get((queue, status), 0))
         oldest.add([queue], queue_oldest_seconds=waits[queue].total_seconds() if queue in waits else 0)
@@ -237,7 +238,7 @@ def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
     ended = [str(status) for status in FINAL_STATUSES]
     params: dict[str, Any] = {"quantiles": list(QUANTILES.values()), "ended": ended}
     # A row history only shares the queue and the table of restores.
-    condition = f"AND mode <> '{ROW_HISTORY}'" if table == RestoreJob._meta.db_table else ""
+    condition = f"AND kind <> '{ROW_HISTORY}'" if table == RestoreJob._meta.db_table else ""
     is_unfinished = "false" if table == BackupJob._meta.db_table else unfinished_sql("job")
     final_status = f"CASE WHEN {is_unfinished} THEN '{UNFINISHED}' ELSE status END"
     with connection.cursor() as cursor:
@@ -365,9 +366,9 @@ def _worker_metrics(scope: Scope) -> Iterable[Metric]:
     slots = Gauges(["queue"], worker_slots="Number of jobs that the live workers can run concurrently.")
     working = [process for process in scope.workers if process.is_live]
     counted = Counter(process.role for process in working)
-    for role in (*settings.PROCESSORS, UPKEEP):
+    for role in (*Queue.values, UPKEEP):
         alive.add([role], workers=counted[role])
-    for queue in settings.PROCESSORS:
+    for queue in Queue.values:
         slots.add([queue], worker_slots=sum(one.concurrency for one in working if one.role == queue))
     return [*alive, *slots]
 
@@ -379,7 +380,7 @@ def _problem_metrics(found: Iterable[Problem]) -> Iterable[Metric]:
     return gauges
 
 
-def _pitr_metrics(scope: Scope, found: Sequence[Problem]) -> Iterable[Metric]:
+def _pitr_metrics(scope: Scope) -> Iterable[Metric]:
     """Return the metrics of point-in-time recovery for every server, with or without problems."""
     gauges = Gauges(
         ["server"],
@@ -395,7 +396,7 @@ def _pitr_metrics(scope: Scope, found: Sequence[Problem]) -> Iterable[Metric]:
         pitr_drill_duration_seconds="Duration of the last recovery drill, unless it failed.",
     )
     problems = Gauges(["server", "kind"], pitr_problem="1 if the server has this problem, otherwise 0.")
-    for server in scope.load(servers_with_problems):
+    for server, found in scope.load(servers_with_problems).items():
         windows, base = windows_of(server), usable_bases(server).last()
         gauges.add(
             [server.name],
@@ -415,9 +416,9 @@ def _pitr_metrics(scope: Scope, found: Sequence[Problem]) -> Iterable[Metric]:
                 pitr_lag_bytes=server.lag_bytes,
                 pitr_retained_bytes=server.retained_bytes,
             )
-        present = {problem.kind for problem in found if problem.name == server.name}
-        for name, kind in PITR_KINDS.items():
-            problems.add([server.name, name.value], pitr_problem=kind in present)
+        present = {problem.kind for problem in found}
+        for kind in PITR_KINDS:
+            problems.add([server.name, kind.short_key], pitr_problem=kind in present)
     return [*gauges, *problems]
 
 
@@ -427,8 +428,7 @@ def collect_metrics() -> Iterator[Metric]:
     build.add([fingerprint()], build_info=1)
     yield from build
     scope = Scope()
-    found = find_problems(scope)
-    yield from _problem_metrics(found)
+    yield from _problem_metrics(find_problems(scope))
     yield from _database_metrics()
     yield from _lock_metrics()
     yield from _schedule_metrics()
@@ -438,7 +438,7 @@ def collect_metrics() -> Iterator[Metric]:
     yield from _worker_metrics(scope)
     yield from _storage_metrics(scope)
     yield from _notification_metrics()
-    yield from _pitr_metrics(scope, found)
+    yield from _pitr_metrics(scope)
 
 
 def render_metrics() -> bytes:

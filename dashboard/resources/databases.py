@@ -24,13 +24,13 @@ from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role, token_of, visible_to
 from jobs.catalog.backup_queries import annotate_backups
 from jobs.catalog.storages import find_default_storage
-from jobs.databases import editing
-from jobs.databases.conninfo import (
+from jobs.connections.conninfo import (
     last_check_failure,
     server_facts,
     tunnel_key_line,
     usable_conninfo,
 )
+from jobs.databases import editing
 from jobs.databases.lookup import find_database
 from jobs.databases.registration import check_connection
 from jobs.errors import InvalidValue, NotFound, as_invalid_value

@@ -7,7 +7,7 @@ from django.template.loader import render_to_string
 
 from dashboard.pages.common.base import current_user
 from jobs.alarms.incidents import STOP_WRITERS_FIRST, Incident
-from jobs.guide.evidence import recent_incidents
+from jobs.alarms.recent import recent_incidents
 from jobs.guide.proposal import situation_of
 from jobs.models import Database
 

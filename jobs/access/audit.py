@@ -13,7 +13,7 @@ from django.db import models
 
 from jobs.access.destructive import report_entry
 from jobs.access.roles import person_of
-from jobs.kinds import ROW_HISTORY
+from jobs.kinds import PREVIEWS, REPAIRS, ROW_HISTORY
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from pgbr.util.threads import set_during
 
@@ -56,7 +56,7 @@ def record_action(
     """
     kind, name = object_type_of(subject), display_name(subject)
     owner_id = subject.pk if isinstance(subject, User) else getattr(subject, "user_id", None)
-    if isinstance(subject, RestoreJob) and (subject.repair is not None or subject.mode == ROW_HISTORY):
+    if isinstance(subject, RestoreJob) and subject.kind in (*REPAIRS, *PREVIEWS, ROW_HISTORY):
         detail[JOB_KIND_KEY] = subject.kind.label
     record_event(
         action, kind, name, by=by, object_id=str(subject.pk), owner_id=owner_id, subject=subject,

@@ -18,10 +18,9 @@ from django.db import models
 from django.db.models import Q
 
 from jobs.errors import Forbidden, NotFound
-from jobs.kinds import PITR_KEY
+from jobs.kinds import UNRESTRICTED
 from jobs.models.api import ApiToken, TokenRole
 from jobs.models.base import Queue
-from jobs.models.history import BASE_BACKUPS
 from jobs.models.team import ACCOUNT_PREFIX, Membership, Team
 
 Row = TypeVar("Row", bound=models.Model)
@@ -69,12 +68,8 @@ DATABASE_COLUMNS = {
 }
 # By model label: the only rows that a token with the backup role can see.
 BACKUP_ROLE_ROWS = {"jobs.Database": Q(), "jobs.BackupJob": Q(), "jobs.QueuedJob": Q(queue=Queue.BACKUP)}
-# By model label: the jobs of PITR, which exposes a whole server. Owning one is not enough to see it.
-SUPERUSER_ROWS = {
-    "jobs.BackupJob": BASE_BACKUPS,
-    "jobs.QueuedJob": Q(payload__has_key=PITR_KEY),
-    "jobs.RestoreJob": Q(recovery__isnull=False),
-}
+# The jobs of PITR expose a whole server, so owning one is not enough to see it.
+JOB_MODELS = ("jobs.BackupJob", "jobs.QueuedJob", "jobs.RestoreJob")
 
 
 def acting_as(token: ApiToken) -> User:
@@ -285,8 +280,8 @@ def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
     if not sees_all_users(user):
         rows = rows.filter(user_id=user.pk)
     token, label = token_of(user), rows.model._meta.label
-    if not user.is_superuser and label in SUPERUSER_ROWS:
-        rows = rows.exclude(SUPERUSER_ROWS[label])
+    if not user.is_superuser and label in JOB_MODELS:
+        rows = rows.filter(kind__in=UNRESTRICTED)
     if label == "jobs.ApiToken" and team_of(user) is not None and role_of(user) < Role.ADMIN:
         rows = rows.filter(member_id=person_of(user).pk)
     if is_backup_only(user):
@@ -305,3 +300,8 @@ def _queued_for(database_ids: list[UUID]) -> Q:
     both_sides = Q(payload__source_database_id__in=ids, payload__target_database_id__in=ids)
     migration = Q(queue=Queue.MIGRATION)
     return (migration & both_sides) | (~migration & Q(payload__database_id__in=ids))
+
+
+def visible_or_all(viewer: User | None, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
+    """Return the rows that `viewer` may see. None stands for pgbr itself, as in `doctor` and the metrics."""
+    return rows if viewer is None else visible_to(viewer, rows)

@@ -12,8 +12,9 @@ from django.db.models import F, Q
 
 from jobs.alarms.incident_sample import sample_points, sample_transactions
 from jobs.alarms.routine import Footprint, add_up_partitions, find_routine
+from jobs.kinds import DRILLS, PREVIEWS, REPAIRS
 from jobs.models import RestoreJob
-from jobs.models.history import DRILL, PREVIEW, Status
+from jobs.models.history import Status
 from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint
 from jobs.models.routine import RoutineRule
 from jobs.pitr.points.own_points import user_points
@@ -23,7 +24,7 @@ from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES
-from jobs.repair.engine.repeats import period_of, transactions_of
+from jobs.repair.engine.repeats import period_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import join_first
@@ -262,7 +263,7 @@ def _transactions(servers: Sequence[PitrServer], wanted: Q) -> Iterator[Incident
 
 def _mark_restored(incidents: list[Incident], servers: Sequence[PitrServer]) -> None:
     times = {each.id: each.just_before for each in incidents}
-    jobs = RestoreJob.objects.exclude(mode__in=(DRILL, PREVIEW)).filter(
+    jobs = RestoreJob.objects.exclude(kind__in=(*DRILLS, *PREVIEWS)).filter(
         status=Status.COMPLETED,
         undone_at=None,
         created_at__gt=min(times.values()),
@@ -271,8 +272,8 @@ def _mark_restored(incidents: list[Incident], servers: Sequence[PitrServer]) -> 
     newest = jobs.select_related("database__user").defer("log").order_by("-created_at")
     for job in newest.annotate(dumped_at=F("backup__started_at"))[:MAX_JOBS]:
         server = server_covering(job.database, servers) if job.database else None
-        asked = job.recovery or {}
-        state = datetime.fromisoformat(asked["at"]) if asked.get("at") else times.get(asked.get("before", ""))
+        asked = job.recovery_record
+        state = asked.at or times.get(asked.before or "")
         if server is None or (state := state or job.dumped_at) is None:
             continue
         for each in incidents:
@@ -283,29 +284,27 @@ def _mark_restored(incidents: list[Incident], servers: Sequence[PitrServer]) -> 
 
 def _covers(job: RestoreJob, incident: Incident) -> bool:
     """Return whether a job wrote the data that an incident destroyed, given that its source is older."""
-    repair, changes = job.repair or {}, incident.transaction
-    reverted = transactions_of(repair)
-    if reverted:
-        left_out = (repair.get("result") or {}).get("left_out", ())
+    repair, changes = job.repair_record, incident.transaction
+    if repair.transactions:
+        left_out = repair.result.get("left_out", ())
         if any(".".join(table) in left_out for table in without_migrations(incident.tables)):
             return False
-        commits = {(each.timeline, each.commit_lsn) for each in map(TransactionId.parse, reverted)}
+        commits = {(each.timeline, each.commit_lsn) for each in map(TransactionId.parse, repair.transactions)}
         return (incident.point.timeline, incident.point.stop_lsn) in commits
     lost_values = changes is not None and not any(each.deleted for each in changes.tables)
-    if repair.get("until"):
+    if repair.until:
         return _period_covers(job, incident, "updated" if lost_values else "inserted")
     if job.flags.get("as_table"):
         return False
     # Any other repair brings back either missing rows or the values of columns.
-    if repair and bool(repair.get("columns")) != lost_values:
+    if job.kind in REPAIRS and bool(repair.columns) != lost_values:
         return False
     return _selects_first_table(job, incident)
 
 
 def _selects_first_table(job: RestoreJob, incident: Incident) -> bool:
     """Return whether a job wrote the whole database, or the first table of an incident."""
-    repair = job.repair or {}
-    texts = repair.get("tables") or job.flags.get("tables", ())
+    texts = job.repair_record.tables or job.flags.get("tables", ())
     patterns = [NamePattern(text, 1) for text in texts]
     if not patterns:
         return not job.uses_undo_tables
@@ -321,7 +320,7 @@ def _period_covers(job: RestoreJob, incident: Incident, verb: str) -> bool:
     if incident.time > end:
         return False
     names = [".".join(table) for table in without_migrations(incident.tables)[:1]]
-    result = (job.repair or {}).get("result") or {}
+    result = job.repair_record.result
     return any(table["name"] in names and table[verb] for table in result.get("tables", ()))
 
 

@@ -15,13 +15,11 @@ from itertools import pairwise
 from typing import Any
 from uuid import UUID
 
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import F
 from django.db.models.functions import Now
 from django.db.utils import Error
-from django.utils.module_loading import import_string
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
@@ -31,6 +29,7 @@ from jobs.catalog.usable_copies import has_survivor
 from jobs.errors import NotFound
 from jobs.models import BackupJob, Database
 from jobs.models.history import Status
+from jobs.queue import hooks
 from pgbr.postgres.dump.older_backups import CHILDREN_KEY
 from pgbr.postgres.fingerprint import (
     DATA_KINDS,
@@ -295,5 +294,5 @@ def acknowledge_alarm(backup: BackupJob, *, by: User) -> None:
         if row.alarm_holds is not None:
             BackupJob.objects.filter(id=row.alarm_holds).update(pinned=False)
         for released in rows.values():
-            import_string(settings.AFTER_UNPIN)(released)
+            hooks.installed.after_unpin(released)
         record_action(by, "see alarm", row, database=row.database_name)

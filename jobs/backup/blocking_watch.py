@@ -13,13 +13,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from django.conf import settings
-from django.utils.module_loading import import_string
-
 from jobs.backup.parallelism import count_free_connections
 from jobs.metadata.connections import shared_connection
 from jobs.notifications.job_events import enqueue_blocking_event
-from jobs.queue import finish
+from jobs.queue import finish, hooks
 from jobs.queue.job import Job
 from jobs.runtime.control import JobControl, Stop
 from jobs.runtime.lock_watch import EXIT_SECONDS, QUERY_SECONDS, WatchedServer
@@ -145,4 +142,4 @@ class _Watcher:
 
     def _may_give_way(self) -> bool:
         with shared_connection():
-            return bool(import_string(settings.MAY_GIVE_WAY)(self.job))
+            return hooks.installed.may_give_way(self.job)

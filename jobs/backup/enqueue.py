@@ -20,6 +20,7 @@ from jobs.catalog.storages import find_default_storage, require_destination, usa
 from jobs.catalog.usable_copies import lost_message
 from jobs.databases.admission_rules import dump_needs
 from jobs.errors import NotFound, ServiceError
+from jobs.kinds import BACKUP
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
@@ -155,7 +156,7 @@ def plan_backup(
     if late:
         payload["late"] = True
     columns |= need_columns(dump_needs(database))
-    return QueuedJob(queue=Queue.BACKUP, user_id=database.user_id, payload=payload, **columns)
+    return QueuedJob(queue=Queue.BACKUP, kind=BACKUP, user_id=database.user_id, payload=payload, **columns)
 
 
 def rerun_backup(row: BackupJob, *, by: User) -> UUID:

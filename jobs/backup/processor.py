@@ -26,7 +26,7 @@ from jobs.backup.sink import Sink
 from jobs.catalog import copies, expiry
 from jobs.catalog.manifest import encode_manifest, readable_part, size_warnings
 from jobs.catalog.storages import default_storage, destination_error, requires_encryption, usable_storages
-from jobs.databases.conninfo import conninfo_for, save_server_facts
+from jobs.connections.conninfo import conninfo_for, save_server_facts
 from jobs.databases.rewrite_guard import RestartDump
 from jobs.databases.source import SourceConnection, SourceDatabase, inspect_source
 from jobs.models import BackupCopy, BackupJob, Database, Storage

@@ -30,9 +30,9 @@ from django.utils import timezone
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role
-from jobs.backup.offsite import is_offsite
 from jobs.catalog.copies import recheck_after_lost_lease
 from jobs.catalog.expired_runs import expire
+from jobs.catalog.offsite import is_offsite
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.errors import Forbidden, ServiceError
 from jobs.metadata.lease import Lease, take_until_round_ends

@@ -364,3 +364,15 @@ def require_reachable(storages: Collection[Storage]) -> None:
         f"{names} is a directory on the host {hosts}, where no worker is running. Start a worker there, or "
         "store backups in an S3 bucket, which every host can reach."
     )
+
+
+def pick_default_storage(storages: Iterable[Storage]) -> Storage | None:
+    """Pick the default storage from a list of storages without a query, or return None.
+
+    The rules are those of `default_storage`.
+    """
+    local = (
+        storage for storage in storages if storage.home in ("", home_name()) and not is_disabled(storage)
+    )
+    origins = {storage.origin: storage for storage in local}
+    return origins.get(Origin.ENVIRONMENT) or origins.get(Origin.BUILT_IN)

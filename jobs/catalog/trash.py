@@ -18,7 +18,6 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
-from django.utils.module_loading import import_string
 
 from jobs.access.audit import diff_fields, record_action, record_event
 from jobs.access.roles import Role, person_of, require_role, visible_to
@@ -29,6 +28,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
+from jobs.queue import hooks
 from pgbr.util.text import format_utc
 
 REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
@@ -134,7 +134,7 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
             deletion.cancel_deletion(row.copies.all())
         BackupJob.objects.filter(id=row.id).update(pinned=pinned)
         if row.pinned and not pinned:
-            import_string(settings.AFTER_UNPIN)(row)
+            hooks.installed.after_unpin(row)
         _audit(by, "pin" if pinned else "unpin", row)
 
 

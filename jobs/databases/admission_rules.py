@@ -11,7 +11,7 @@ import json
 from django.db import transaction
 from django.db.models import Q
 
-from jobs.databases.conninfo import usable_conninfo
+from jobs.connections.conninfo import usable_conninfo
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, QueuedJob
 from jobs.models.base import Queue

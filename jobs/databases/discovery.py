@@ -12,7 +12,7 @@ from django.db.utils import Error
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role, visible_to
-from jobs.databases.conninfo import conninfo_for, encrypt_url, usable_conninfo
+from jobs.connections.conninfo import conninfo_for, encrypt_url, usable_conninfo
 from jobs.databases.editing import unique_name
 from jobs.databases.registration import interactive_session
 from jobs.errors import NotFound, ServiceError

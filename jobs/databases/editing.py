@@ -18,9 +18,9 @@ from jobs.access.audit import diff_fields, record_action
 from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, require_all_databases, require_role
 from jobs.access.secrets import decrypt
-from jobs.databases import metadata_database
+from jobs.connections import metadata_database
+from jobs.connections.conninfo import NEEDS_SSH_SERVER, parse_connection, set_connection, without_marker
 from jobs.databases.admission_rules import update_queued_dumps
-from jobs.databases.conninfo import NEEDS_SSH_SERVER, parse_connection, set_connection, without_marker
 from jobs.errors import Conflict, EncryptionWouldEnd, InvalidValue, ServiceError
 from jobs.models import Database, Storage
 from jobs.risks.table import UNENCRYPTED

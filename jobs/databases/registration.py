@@ -12,11 +12,11 @@ from django.db import transaction
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
+from jobs.connections.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
+from jobs.connections.metadata_database import reject_own_database, run_directly
 from jobs.databases import source
-from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
 from jobs.databases.editing import DatabaseChange
 from jobs.databases.memberships import joinable_owners
-from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import Conflict, NotFound
 from jobs.models import Database, MigrationJob, RestoreJob
 from jobs.risks.found import FoundRisk

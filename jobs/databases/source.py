@@ -12,7 +12,7 @@ from typing import Self
 
 import psycopg
 
-from jobs.databases.metadata_database import QueryRunner, reject_own_database
+from jobs.connections.metadata_database import QueryRunner, reject_own_database
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import is_transient, masked_reason
 from jobs.runtime.programs import toolsets_for

@@ -11,9 +11,9 @@ from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
+from jobs.kinds import DRILL
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
 from jobs.models.base import Queue
-from jobs.models.history import DRILL
 from jobs.models.queue import IN_QUEUE
 from jobs.queue.enqueue import enqueue
 from jobs.restore.enqueue import backup_payload, require_dump, require_same_owner, require_visible
@@ -53,7 +53,9 @@ def request_drill(
     `scheduled` only labels the drill in job lists, for as long as the queue keeps its job. `schedule_name`
     appears in its log lines.
     """
-    payload = {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | backup_payload(backup, by)
+    payload = {"mode": DRILL.mode, "database_name": backup.database_name, "flags": {}} | backup_payload(
+        backup, by
+    )
     if backup.database_id:  # The payload names the source database, but the drill never touches it.
         payload["database_id"] = str(backup.database_id)
     if scheduled:
@@ -62,7 +64,7 @@ def request_drill(
         require_visible(at, by)
         require_same_owner(backup, at)
         payload |= {"database_id": str(at.id), "database_name": at.name, "target_name": at.name}
-    return unfinished_drill(backup) or enqueue(Queue.RESTORE, backup.user_id, payload)
+    return unfinished_drill(backup) or enqueue(Queue.RESTORE, backup.user_id, payload, kind=DRILL)
 
 
 def drill_blocker(backup: BackupJob) -> str:
@@ -79,7 +81,7 @@ def drill_blocker(backup: BackupJob) -> str:
 
 def unfinished_drill(backup: BackupJob) -> UUID | None:
     """Return the id of a queued or running drill of the backup, or None."""
-    drills = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE, payload__mode=DRILL)
+    drills = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE, kind=DRILL)
     return drills.filter(payload__backup_id=str(backup.id)).values_list("id", flat=True).first()
 
 

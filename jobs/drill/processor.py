@@ -15,7 +15,7 @@ from typing import Any
 from django.conf import settings
 
 from jobs.catalog import artifact, copies
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.drill import locales, stand_ins
 from jobs.drill.data import compare_with_backup
 from jobs.drill.dependencies import RequiredObjects, describe_used_extensions, is_selective
@@ -203,7 +203,7 @@ def _restore_and_compare(
     control: JobControl,
 ) -> Outcome:
     """Restore the backup into a temporary database, compare it, and return the drill's outcome."""
-    row = RestoreJob(id=job.id, mode="new")  # A drill is restored like a new database.
+    row = RestoreJob(id=job.id, kind=job.kind, mode="new")  # A drill is restored like a new database.
     name = f"pgbr_drill_{backup.id.hex[:8]}"
     with_access = sandbox.temporary and needs.recorded is not None and OWNER in needs.recorded.kinds
     flags = DRILL_FLAGS

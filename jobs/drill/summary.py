@@ -29,7 +29,7 @@ def describe_comparison(drill: RestoreJob) -> str:
     if drill.proof not in (DrillOutcome.PASSED, DrillOutcome.WITH_GAPS) or skipped:
         return ""
     _, sampled, amount = (drill.log or "").rpartition(SAMPLE_COMPARED)
-    if drill.recovery and sampled:
+    if drill.kind.pitr and sampled:
         text = f"{amount.strip()}, as a sample. The loaded values match the recovered server."
         if INCREMENTAL_COMPARED in drill.log:
             text += " All rows of the newest incremental base backup match a replay of the WAL."

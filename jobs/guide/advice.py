@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 
 from jobs.access.roles import Role, require_role
 from jobs.alarms.incidents import STOP_WRITERS_FIRST
-from jobs.databases.conninfo import server_facts
+from jobs.connections.conninfo import server_facts
 from jobs.guide.evidence import Evidence
 from jobs.guide.proposal import Proposal, Situation
 from jobs.guide.tables import for_tables

@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from jobs.backup.anomalies import MIN_ROWS
 from jobs.catalog.backup_queries import taken_at
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import interactive_session
 from jobs.models import BackupJob, Database
 from pgbr.postgres.dump.flags import DumpFlags

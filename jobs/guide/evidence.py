@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import cached_property
 
 from django.contrib.auth.models import User
 from django.db.models import Q
-from django.utils import timezone
 
 from jobs.access.roles import visible_to
 from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
 from jobs.catalog.backup_queries import good_backups, taken_at
 from jobs.catalog.open_alerts import OpenAlerts
-from jobs.databases.conninfo import server_facts
+from jobs.connections.conninfo import server_facts
 from jobs.guide.counts import LiveCounts, Loss, find_losses, read_live_counts, read_live_tables
-from jobs.models import BackupJob, Database, PitrServer
+from jobs.models import BackupJob, Database
 from jobs.models.history import DrillOutcome
 from jobs.models.scope_queries import has_data, is_full
 from jobs.pitr.moved_databases import server_left_by
@@ -30,7 +29,6 @@ from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dump.missing_rows import MissingRows
 
 MAX_BACKUPS = 30
-RECENT = timedelta(days=1)
 
 
 class Evidence:
@@ -134,36 +132,3 @@ class Evidence:
 
 def is_plain(backup: BackupJob) -> bool:
     return isinstance(backup.flags, dict) and backup.flags.get("format") == "plain"
-
-
-def recent_incidents(
-    by: User, database: Database | None = None, *, with_routine: bool = False
-) -> list[tuple[Database, Incident]]:
-    """Return the last day's open incidents of one or all databases, newest first, if `by` is a superuser.
-
-    `with_routine` adds the routine ones.
-    """
-    if not by.is_superuser:
-        return []
-    servers = list(PitrServer.objects.all())
-    if not servers:
-        return []
-    name = name_on_server(database) if database else None
-    incidents = in_bursts(each for each in find_incidents(servers, name) if not each.is_dismissed)
-    recent = [each for each in incidents if not each.restored_at and each.time > timezone.now() - RECENT]
-    if not with_routine:
-        recent = [each for each in recent if each.is_open]
-    if not recent:
-        return []
-    databases = [database] if database else visible_to(by, Database.objects.select_related("user"))
-    by_server_and_name: dict[tuple[object, str], Database] = {}
-    for each in sorted(databases, key=lambda each: each.created_at, reverse=True):
-        server = server_covering(each, servers)
-        if server:
-            by_server_and_name[server.pk, name_on_server(each)] = each
-    found: list[tuple[Database, Incident]] = []
-    for incident in recent:
-        affected = by_server_and_name.get((incident.point.server_id, incident.point.database_name))
-        if affected:
-            found.append((affected, incident))
-    return found

@@ -15,7 +15,7 @@ from django.contrib.auth.models import User
 from django.utils import timezone
 
 from jobs.alarms.incidents import Incident
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import interactive_session
 from jobs.errors import ServiceError
 from jobs.guide.counts import read_live_counts

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 
 from jobs.alarms.bursts import QUIET
 from jobs.alarms.incidents import Incident
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import interactive_session
 from jobs.errors import ServiceError
 from jobs.guide.evidence import Evidence

@@ -22,6 +22,7 @@ from jobs.models import BackupJob, HistoryRow, QueuedJob
 from jobs.models.base import Queue
 from jobs.models.history import HISTORY, UNEXPIRED, Status
 from jobs.models.queue import QueueStatus
+from jobs.models.records import RepairRecord
 from jobs.models.storage import CopyState
 from jobs.models.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.queue.history import without_history
@@ -77,11 +78,15 @@ class JobView:
     pinned: bool = False
     expires_at: datetime | None = None
     expired_at: datetime | None = None
-    recovery: Mapping[str, Any] | None = None  # See `jobs.pitr.recovery.record`.
-    repair: Mapping[str, Any] | None = None  # See `jobs.repair.orders.order`.
+    recovery: Mapping[str, Any] | None = None  # See `jobs.models.records`.
+    repair: Mapping[str, Any] | None = None
     source_writes: Mapping[str, Any] | None = None  # See `jobs.migrate.writes`.
     switched_at: datetime | None = None
     notes: Sequence[str] = ()  # Only `find_job` sets these, because lists do not load manifests.
+
+    @property
+    def repair_record(self) -> RepairRecord:
+        return RepairRecord.read(self.repair)
 
     @property
     def queue(self) -> str:
@@ -221,6 +226,7 @@ def unstarted_backup(job: QueuedJob) -> BackupJob:
     view = _from_queue(job)
     return BackupJob(
         id=job.id,
+        kind=job.kind,
         user_id=job.user_id,
         created_at=job.created_at,
         schedule_id=job.schedule_id,

@@ -7,7 +7,6 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.utils.module_loading import import_string
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
@@ -15,6 +14,7 @@ from jobs.catalog.expired_runs import refuse_expired
 from jobs.errors import ConfirmationRequired, Conflict, NotFound
 from jobs.models import HistoryRow, QueuedJob, WritingRow
 from jobs.models.history import HISTORY
+from jobs.queue import hooks
 from jobs.runtime.acceptance import accepted_risks
 from pgbr.invocation import command
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
@@ -47,7 +47,7 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False, accept: Sequen
         raise Conflict(f"Job {job_id} has not finished. Cancel it or wait for it to finish.")
     if isinstance(row, WritingRow) and row.rerun_mode in DESTRUCTIVE_MODES and not confirmed:
         raise Unconfirmed(row)
-    new: UUID = import_string(row.kind.rerun)(row, by=by)
+    new = hooks.installed.rerun(row, by)
     accepted = accepted_risks(accept)
     if accepted:  # No worker sees the job before this transaction commits.
         job = QueuedJob.objects.get(id=new)

@@ -25,7 +25,7 @@ from jobs.access.roles import Role, require_role
 from jobs.catalog import deletion, expired_runs
 from jobs.catalog.expired_runs import ACCOUNT_DELETION_REASON
 from jobs.catalog.storage_rules import servers_using
-from jobs.databases.conninfo import usable_conninfo
+from jobs.connections.conninfo import usable_conninfo
 from jobs.errors import ServiceError
 from jobs.history.cancel import cancel_job
 from jobs.metadata.sql import delete_in_batches

@@ -11,13 +11,13 @@ from functools import partial
 from django.contrib.auth.models import User
 
 from jobs.access.roles import Role, require_role
-from jobs.databases.metadata_database import run_and_disconnect
+from jobs.connections.metadata_database import run_and_disconnect
 from jobs.databases.source import inspect_source
 from jobs.errors import ServiceError
-from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
+from jobs.migrate.dump_options import dump_side_errors, migration_dump_flags, prefix_dump_flags
 from jobs.migrate.dump_transfer import DumpPipe, choose_toolset
 from jobs.migrate.enqueue import MigrationOrder, resolve_endpoints
-from jobs.migrate.processor import migration_dump_flags, migration_spec
+from jobs.migrate.processor import migration_spec
 from jobs.migrate.same_database import is_source_database
 from jobs.migrate.writes import CHECK_SCAN_BYTES, Observer, activity_finding
 from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions

@@ -1,15 +1,18 @@
-"""The pg_dump options of `enqueue_migration`, whose flags have a prefix that the restore options lack."""
+"""The pg_dump options of a migration, whose flags have a prefix that the restore options lack."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from pgbr.postgres.client.errors import InvalidFlags, PgToolsError
+from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.options import BY_NAME
 from pgbr.util.references import Reference, render
 
+SINGLE_JOB_MESSAGE = "`--jobs`: Parallel jobs require a staged migration (`--staged`)."
+MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
 DUMP_PREFIX = "dump-"
 # A migration's dump is not stored, so offer only the options that control what is dumped and how it is read,
 # not those for the output format.
@@ -50,3 +53,19 @@ def dump_side_errors() -> Iterator[None]:
         if isinstance(error, InvalidFlags):
             error.problems = [prefix_dump_flags(problem) for problem in error.problems]
         raise
+
+
+@dump_side_errors()
+def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
+    """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
+    if not isinstance(values, Mapping):
+        return DumpFlags.from_dict(values)
+    values = {name: value for name, value in values.items() if (name, value) != ("jobs", "auto")}
+    chosen = [
+        f"{name}: This option cannot be set for a migration." for name in MANAGED_OPTIONS if name in values
+    ]
+    if not staged and values.get("jobs", 1) != 1:
+        chosen.append(SINGLE_JOB_MESSAGE)
+    if chosen:
+        raise InvalidFlags(chosen)
+    return DumpFlags.from_dict({**values, "format": "directory" if staged else "custom"})

@@ -13,10 +13,12 @@ from django.db import transaction
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role
 from jobs.access.secrets import decrypt, encrypt
+from jobs.connections.conninfo import conninfo_for, parse_connection
 from jobs.databases.admission_rules import dump_needs, target_need
-from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.errors import ServiceError
-from jobs.migrate.processor import migration_dump_flags, option_problems
+from jobs.kinds import MIGRATION
+from jobs.migrate.dump_options import migration_dump_flags
+from jobs.migrate.processor import option_problems
 from jobs.models import Database, MigrationJob
 from jobs.models.base import Queue
 from jobs.queue.admission import need_columns
@@ -78,9 +80,10 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     payload |= accepted
     needs = dump_needs(order.source) if isinstance(order.source, Database) else []
     needs.append(target_need(owner.pk, target, order.target_name))
-    job_id = enqueue(Queue.MIGRATION, owner.pk, payload, **need_columns(needs))
+    job_id = enqueue(Queue.MIGRATION, owner.pk, payload, kind=MIGRATION, **need_columns(needs))
     MigrationJob.objects.create(
         id=job_id,
+        kind=MIGRATION,
         user=owner,
         mode=order.mode,
         target_name=order.target_name,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import cache, partial
@@ -11,9 +11,9 @@ from typing import Any
 from jobs.access.secrets import decrypt
 from jobs.backup import concurrency_limit
 from jobs.backup.blocking_watch import watch_blocking
-from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.connections.conninfo import conninfo_for, parse_connection
 from jobs.databases.source import inspect_source
-from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
+from jobs.migrate.dump_options import dump_side_errors, migration_dump_flags, prefix_dump_flags
 from jobs.migrate.dump_transfer import DumpPipe, choose_toolset
 from jobs.migrate.same_database import require_distinct_target
 from jobs.migrate.transfer import Transfer
@@ -40,7 +40,7 @@ from jobs.target.lock import TargetLock, lock_target
 from jobs.target.sequence_handover import SequenceHandover
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.errors import InvalidFlags, PgToolsError
+from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import MissingRows
 from pgbr.postgres.dump.scope import scope_of
@@ -50,11 +50,9 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import mode_problems
 from pgbr.util.text import format_names
 
-SINGLE_JOB_MESSAGE = "`--jobs`: Parallel jobs require a staged migration (`--staged`)."
 EXISTING_JOBS_MESSAGE = (
     "`--jobs`: With `--mode existing`, parallel jobs require a staged migration (`--staged`)."
 )
-MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
 
 
 @dataclass(frozen=True)
@@ -231,22 +229,6 @@ def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode
         missing_rows=pipe.source.missing_rows,
         outside_objects=pipe.source.outside_objects,
     )
-
-
-@dump_side_errors()
-def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
-    """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
-    if not isinstance(values, Mapping):
-        return DumpFlags.from_dict(values)
-    values = {name: value for name, value in values.items() if (name, value) != ("jobs", "auto")}
-    chosen = [
-        f"{name}: This option cannot be set for a migration." for name in MANAGED_OPTIONS if name in values
-    ]
-    if not staged and values.get("jobs", 1) != 1:
-        chosen.append(SINGLE_JOB_MESSAGE)
-    if chosen:
-        raise InvalidFlags(chosen)
-    return DumpFlags.from_dict({**values, "format": "directory" if staged else "custom"})
 
 
 def option_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[str]:

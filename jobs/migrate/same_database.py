@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from jobs.databases.source import SourceDatabase
-from jobs.restore.same_database import is_same_database
 from jobs.runtime.interface import JobFailed
 from jobs.target.lock import DATABASE_OID, TargetLock
+from jobs.target.same_database import is_same_database
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.server import system_identifier
 

@@ -8,11 +8,31 @@ from django.conf import settings
 from django.db import models
 from django.db.models.functions import Now
 
+from jobs.kinds import JobKind, stored_kind
+
 
 class Queue(models.TextChoices):
     BACKUP = "backup"
     RESTORE = "restore"
     MIGRATION = "migration"
+
+
+class KindField(models.Field):  # type: ignore[type-arg]
+    """The column that stores a job's `JobKind`.
+
+    A trigger fills it in for a row that is written without one, as by a worker of 1.5.0 (see migration 0063).
+    """
+
+    db_returning = True
+
+    def db_type(self, connection: object) -> str:  # noqa: ARG002
+        return "text"
+
+    def from_db_value(self, value: str | None, *_: object) -> JobKind | None:
+        return None if value is None else stored_kind(value)
+
+    def get_prep_value(self, value: JobKind | str | None) -> str | None:
+        return None if value is None else str(value)
 
 
 class UuidModel(models.Model):

@@ -14,12 +14,13 @@ from django.db import models
 from django.db.models import F, Q
 from django.utils import timezone
 
-from jobs.kinds import JobKind, find_kind
-from jobs.models.base import Owned, Queue, one_of
+from jobs.kinds import BASE_BACKUP, DRILLS, MIGRATION, REPAIRS, JobKind
+from jobs.models.base import KindField, Owned, Queue, one_of
 from jobs.models.database import Database
+from jobs.models.records import RecoveryRecord, RepairRecord
 from jobs.models.unfinished import is_unfinished, needs_attention
 from jobs.risks.found import FoundRisk
-from pgbr.postgres.dump.scope import PHYSICAL, Scope, scope_of
+from pgbr.postgres.dump.scope import Scope, scope_of
 
 
 class Status(models.TextChoices):
@@ -30,10 +31,8 @@ class Status(models.TextChoices):
     CANCELLED = "cancelled"
 
 
-DRILL = "drill"  # the mode of a restore that only tests a backup
-REPAIR, PREVIEW = "repair", "preview"  # the modes of a repair of rows, and of its preview
 HOLD_HOURS = 24  # how long a stopped job holds its loaded database
-BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
+BASE_BACKUPS = Q(kind=BASE_BACKUP)
 UNEXPIRED = Q(expired_at=None)
 
 
@@ -93,6 +92,7 @@ class HistoryRow(Owned):
 
     queue: Queue
 
+    kind: JobKind = KindField(null=True)  # type: ignore[assignment]
     status = models.CharField(max_length=20, choices=Status.choices, default=Status.PENDING)
     flags = models.JSONField(default=dict, help_text="The options as given, without defaults.")
     progress = models.JSONField(
@@ -112,11 +112,6 @@ class HistoryRow(Owned):
 
     def __str__(self) -> str:
         return str(self.id)
-
-    @property
-    def kind(self) -> JobKind:
-        pitr = getattr(self, "is_base_backup", False) or getattr(self, "recovery", None) is not None
-        return find_kind(self.queue, getattr(self, "mode", ""), pitr)
 
     @property
     def found_risks(self) -> list[FoundRisk]:
@@ -177,7 +172,7 @@ class WritingRow(HistoryRow):
     def rerun_mode(self) -> str:
         """The mode of a re-run. That of an unfinished migration replaces the copy that it has left."""
         has_copy = self.mode in ("new", "empty") and not (self.dropped_at or self.undone_at)
-        return "replace" if self.queue == Queue.MIGRATION and self.unfinished and has_copy else self.mode
+        return "replace" if self.kind is MIGRATION and self.unfinished and has_copy else self.mode
 
     @property
     def held_name(self) -> str | None:
@@ -198,7 +193,7 @@ class WritingRow(HistoryRow):
 
         If so, `kept_name` and `kept_oid` refer to those undo tables.
         """
-        return self.mode in ("existing", REPAIR)
+        return self.mode == "existing" or self.kind in REPAIRS
 
 
 class UnexpiredManager(models.Manager["BackupJob"]):
@@ -341,7 +336,7 @@ class BackupJob(HistoryRow):
 
     @property
     def is_base_backup(self) -> bool:
-        return isinstance(self.flags, dict) and PHYSICAL in self.flags
+        return self.kind is BASE_BACKUP
 
     @property
     def is_overdue(self) -> bool:
@@ -391,6 +386,7 @@ class RestoreJob(WritingRow):
             models.Index(fields=["user", "-created_at"], name="restore_jobs_user"),
             models.Index(fields=["database_name", "-created_at"], name="restore_jobs_name"),
             models.Index(fields=["mode", "-created_at"], name="restore_jobs_mode"),
+            models.Index(fields=["kind", "-created_at"], name="restore_jobs_kind"),
             models.Index(
                 fields=["base_safety"], condition=Q(recovery__isnull=False), name="restore_jobs_safety"
             ),
@@ -399,7 +395,15 @@ class RestoreJob(WritingRow):
 
     @property
     def is_drill(self) -> bool:
-        return self.mode == DRILL
+        return self.kind in DRILLS
+
+    @property
+    def recovery_record(self) -> RecoveryRecord:
+        return RecoveryRecord.read(self.recovery)
+
+    @property
+    def repair_record(self) -> RepairRecord:
+        return RepairRecord.read(self.repair)
 
     @property
     def stored_backup(self) -> BackupJob | None:

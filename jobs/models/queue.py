@@ -9,8 +9,8 @@ from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Now
 
-from jobs.kinds import JobKind, kind_of_payload
-from jobs.models.base import Owned, Queue, one_of
+from jobs.kinds import JobKind
+from jobs.models.base import KindField, Owned, Queue, one_of
 
 
 class Readable(json.JSONDecoder):
@@ -41,6 +41,7 @@ UNCHECKED = "admission"  # `waits_for` of a job whose needs no worker has checke
 
 class QueuedJob(Owned):
     queue = models.CharField(max_length=20, choices=Queue.choices)
+    kind: JobKind = KindField(null=True)  # type: ignore[assignment]
     payload = models.JSONField(default=dict, decoder=Readable, help_text="IDs and options, never secrets.")
     status = models.CharField(max_length=20, choices=QueueStatus.choices, default=QueueStatus.PENDING)
     run_at = models.DateTimeField(db_default=Now())
@@ -102,10 +103,6 @@ class QueuedJob(Owned):
 
     def __str__(self) -> str:
         return f"{self.queue} {self.id}"
-
-    @property
-    def kind(self) -> JobKind:
-        return kind_of_payload(self.queue, self.payload)
 
     @property
     def is_blocked(self) -> bool:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from django.db import models
 from django.db.models import QuerySet
 
+from jobs.kinds import REPAIR, REPAIRS, WAL_REPAIR
 from jobs.models.database import Database
-from jobs.models.history import REPAIR, RestoreJob, Status
+from jobs.models.history import RestoreJob, Status
 
 KEPT = ("id", "database_id", "target_name", "repair", "recovery", "completed_at", "undone_at")
 
@@ -51,9 +52,10 @@ class DeletedRepair(models.Model):
     @staticmethod
     def remember(jobs: QuerySet[RestoreJob]) -> None:
         """Record the repairs among `jobs`, which are about to be deleted."""
-        repairs = jobs.filter(mode=REPAIR, status=Status.COMPLETED).exclude(database=None)
+        repairs = jobs.filter(kind__in=REPAIRS, status=Status.COMPLETED).exclude(database=None)
         records = [DeletedRepair(**each) for each in repairs.values(*KEPT)]
         DeletedRepair.objects.bulk_create(records, ignore_conflicts=True)
 
     def as_job(self) -> RestoreJob:
-        return RestoreJob(**{name: getattr(self, name) for name in KEPT})
+        kind = REPAIR if self.recovery is None else WAL_REPAIR
+        return RestoreJob(kind=kind, **{name: getattr(self, name) for name in KEPT})

@@ -15,26 +15,26 @@ from jobs.risks.table import Effect
 
 UNFINISHED = Effect.UNFINISHED.value  # Lists also accept it as a status to filter by.
 # Drills, previews and row histories share the table of restores, but leave no damage.
-_READING_MODES = sorted({kind.mode for kind in KINDS if kind.mode and not kind.writes})
+_WRITING_KINDS = [kind for kind in KINDS.values() if kind.writes]
 
 UNFINISHED_ROWS = (
     Q(status="completed")
-    & ~Q(mode__in=_READING_MODES)
+    & Q(kind__in=_WRITING_KINDS)
     & (Q(failed_statements__gt=0) | Q(risks__contains=[{"effect": UNFINISHED}]))
 )
 
 
 def unfinished_sql(row: str) -> str:
     """Return the condition that the restore or migration with the alias `row` is unfinished."""
-    modes = ", ".join(f"'{mode}'" for mode in _READING_MODES)
+    kinds = ", ".join(f"'{kind}'" for kind in _WRITING_KINDS)
     has_risk = f"{row}.risks @> jsonb_build_array(jsonb_build_object('effect', '{UNFINISHED}'))"
     is_left = f"({row}.failed_statements > 0 OR {has_risk}) IS TRUE"
-    return f"({row}.status = 'completed' AND {row}.mode NOT IN ({modes}) AND {is_left})"
+    return f"({row}.status = 'completed' AND {row}.kind IN ({kinds}) AND {is_left})"
 
 
 def is_unfinished(row: Any) -> bool:
     """Return whether a restore's or migration's history row is that of an unfinished job."""
-    if row.status != "completed" or row.mode in _READING_MODES:
+    if row.status != "completed" or not row.kind.writes:
         return False
     return row.failed_statements > 0 or bool(_damage(row))
 

@@ -25,7 +25,7 @@ from jobs.models import DestructiveNotice, Notification, NotificationTarget
 from jobs.models.notification import Channel
 from jobs.notifications.channel_senders import deliver, send_with_apprise, unavailable_reason
 from jobs.notifications.message import Message, new_secret, signing_key
-from jobs.notifications.outbox import catch_up
+from jobs.queue import hooks
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.util.http import RequestFailed, parse_http_url
 from pgbr.util.text import join_names
@@ -124,7 +124,7 @@ def save(target: NotificationTarget, changed: Collection[str], *, by: User) -> N
     require_role(by, Role.ADMIN)
     require_all_databases(by, "manage notification channels")
     if target._state.adding or SUBSCRIPTION_FIELDS & set(changed):
-        catch_up()
+        hooks.installed.before_channel_change()
         target.since = Now()
     if "sealed_address" in changed:
         target.proven_at = None

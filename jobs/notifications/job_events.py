@@ -5,28 +5,24 @@ They are read from the queue, which keeps finished jobs for a week even if their
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 from uuid import UUID, uuid5
 
-from django.conf import settings
-from django.contrib.auth.models import User
 from django.db.models import OuterRef, Q, QuerySet, Subquery
 from django.utils import timezone
-from django.utils.module_loading import import_string
 
 from jobs.access.audit import payload_name
-from jobs.kinds import PITR_KEY, ROW_HISTORY, is_pitr
+from jobs.kinds import UNRESTRICTED
 from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
 from jobs.models.base import Queue
-from jobs.models.history import HISTORY, PREVIEW, REPAIR, DrillOutcome, Status
+from jobs.models.history import HISTORY, DrillOutcome, Status
 from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
 from jobs.models.unfinished import UNFINISHED
 from jobs.notifications.event_routing import Event, active_targets, enqueue_events
 from jobs.notifications.message import Message
-from jobs.notifications.watermark import Watermark
 from jobs.runtime.progress_state import cancel_advice
 from jobs.runtime.summaries import format_problems, shorten_error, subject_of, warnings_of
 from pgbr.util.text import valid_uuids
@@ -36,22 +32,16 @@ MAX_ERROR_LENGTH = 1000  # characters of an error or warning included in a messa
 MAX_WARNINGS = 20
 CONTINUED = "\nThe job's page has the rest."
 COLUMNS = (
-    "status", "mode", "started_at", "error", "size", "warnings", "failed_statements", "risks", "proof",
+    "kind", "status", "started_at", "error", "size", "warnings", "failed_statements", "risks", "proof",
     "rerun_at",
 )  # fmt: skip
-# A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
-# commit. Each scan therefore overlaps the previous one.
-OVERLAP = timedelta(minutes=5)
 
 
-def enqueue_job_events(watermark: Watermark, targets: Sequence[NotificationTarget]) -> int:
-    """Enqueue notifications for the jobs and transactions since the last scan, and return their number."""
-    since = (watermark.last or watermark.now) - OVERLAP
-    jobs = list(_finished_jobs(since, targets))
-    events = [event for found in _with_history(jobs) for event in _events(*found)]
-    events += import_string(settings.TRANSACTION_EVENTS)(since, targets)
-    watermark.advance()
-    return enqueue_events(events, targets)
+def job_events(jobs: Sequence[QueuedJob], schedule_names: Mapping[UUID | None, str]) -> Iterator[Event]:
+    """Yield the events of jobs from `finished_jobs`."""
+    rows = _history_rows(jobs)
+    for job in jobs:
+        yield from _events(job, rows.get(job.id), schedule_names.get(job.schedule_id))
 
 
 def enqueue_blocking_event(job_id: UUID, detail: str) -> None:
@@ -70,7 +60,7 @@ def enqueue_blocking_event(job_id: UUID, detail: str) -> None:
     enqueue_events([event], active_targets())
 
 
-def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[Any]:
+def finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[Any]:
     """Return the jobs that finished after `since` and may concern `targets`.
 
     Each is annotated with `last_success`, the previous successful backup of its schedule. Failures that
@@ -80,7 +70,7 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
     successful = runs.filter(completed_at__lt=OuterRef("completed_at"))
     before = successful.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
     found = QueuedJob.objects.filter(
-        Q(user__in={target.user_id for target in targets}) | Q(payload__has_key=PITR_KEY),
+        Q(user__in={target.user_id for target in targets}) | ~Q(kind__in=UNRESTRICTED),
         completed_at__gt=since,
         status__in=[QueueStatus.COMPLETED, QueueStatus.FAILED],
     )
@@ -90,21 +80,14 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
     return found.annotate(last_success=Subquery(before)).order_by("completed_at")
 
 
-def _with_history(jobs: Sequence[Any]) -> Iterator[tuple[Any, HistoryRow | None, str | None]]:
-    """Yield each job with its history row (None if deleted) and the name of its schedule."""
+def _history_rows(jobs: Sequence[QueuedJob]) -> dict[UUID, HistoryRow]:
+    """Return the jobs' history rows, unless they were deleted."""
     rows: dict[UUID, HistoryRow] = {}
     for queue, model in HISTORY.items():
         if ids := [job.id for job in jobs if job.queue == queue]:
             needed = [name for name in COLUMNS if hasattr(model, name)]
             rows |= model._base_manager.only(*needed).in_bulk(ids)  # A run may have expired already.
-    names = _schedule_names({job.user_id for job in jobs if job.schedule_id})
-    for job in jobs:
-        yield job, rows.get(job.id), names.get(str(job.schedule_id))
-
-
-def _schedule_names(owners: set[int]) -> dict[str, str]:
-    choices = import_string(settings.SCHEDULE_CHOICES)
-    return dict(pair for owner in User.objects.filter(pk__in=owners) for pair in choices(owner))
+    return rows
 
 
 def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[Event]:
@@ -116,7 +99,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
     thread = uuid5(job.schedule_id, str(job.last_success)) if job.schedule_id else job.id
     facts = _message_fields(job, row, schedule)
     about = _related_ids(job)
-    owner = None if is_pitr(job.payload) else job.user_id  # Only superusers may know about PITR.
+    owner = None if job.kind.pitr else job.user_id  # Only superusers may know about PITR.
 
     def event(kind: EventKind, thread: UUID, title: str) -> Event:
         message = Message(**(facts | {"title": title}))
@@ -132,7 +115,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
         return
     if job.schedule_id:
         yield event(EventKind.RECOVERED, thread, f"{description} succeeded again")
-    if job.kind.mode not in (PREVIEW, ROW_HISTORY):
+    if job.kind.reports_success:
         yield event(EventKind.SUCCESS, job.id, f"{description} completed{_caveat(facts)}")
 
 
@@ -151,7 +134,7 @@ def _describe_job(job: Any) -> str:
     if kind.queue == Queue.MIGRATION:
         return f"The {kind.label} {name}"
     scope = f" ({subject.scope.label})" if subject.scope and not (subject.scope.is_full or kind.pitr) else ""
-    return f"The {kind.label} {'into' if kind.writes and kind.mode != REPAIR else 'of'} {name}{scope}"
+    return f"The {kind.label} {kind.preposition} {name}{scope}"
 
 
 def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, Any]:

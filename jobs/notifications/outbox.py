@@ -1,4 +1,4 @@
-"""The notification outbox: collecting events and delivering messages.
+"""The notification outbox, from which messages are delivered.
 
 All times come from the database's clock.
 
@@ -8,7 +8,6 @@ These functions run as upkeep tasks. If no upkeep process is alive, the web serv
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
 from functools import partial
 from uuid import UUID
 
@@ -16,13 +15,9 @@ from django.db import connection
 
 from jobs.metadata.outbox import SKIPPED_SHUTDOWN, Outbox, send_grouped
 from jobs.metadata.sql import execute, fetch_rows
-from jobs.models import Notification, NotificationTarget
+from jobs.models import Notification
 from jobs.notifications import destructive_outbox
 from jobs.notifications.channel_senders import deliver
-from jobs.notifications.event_routing import active_targets
-from jobs.notifications.job_events import enqueue_job_events
-from jobs.notifications.problems import enqueue_problem_events
-from jobs.notifications.watermark import Watermark, lock_watermark
 from pgbr.util import shutdown
 from pgbr.util.http import RequestFailed, RequestTimeout
 
@@ -60,35 +55,6 @@ RETURNING message.id
 MARK_TARGET_VERIFIED = """
 UPDATE notification_targets SET proven_at = now() WHERE id = %(target)s AND proven_at IS NULL
 """
-
-
-def collect_job_events() -> int:
-    """Enqueue notifications for finished jobs, and return their number (upkeep task)."""
-    return _scan(enqueue_job_events)
-
-
-def collect_problems() -> int:
-    """Enqueue notifications for ongoing and resolved problems; return their number (upkeep task)."""
-    return _scan(enqueue_problem_events)
-
-
-def _scan(enqueue: Callable[[Watermark, Sequence[NotificationTarget]], int]) -> int:
-    if not NotificationTarget.objects.exists():
-        return 0
-    with lock_watermark() as watermark:
-        return enqueue(watermark, active_targets()) if watermark else 0
-
-
-def catch_up() -> None:
-    """Enqueue all outstanding notifications in the caller's transaction.
-
-    Call this before a channel changes, so that past events are sent under its old settings. For a new
-    channel, it records ongoing problems as having begun earlier.
-    """
-    with lock_watermark(wait=True) as watermark:
-        if watermark:
-            enqueue_job_events(watermark, active_targets())
-            enqueue_problem_events(watermark, active_targets())
 
 
 def send_due() -> int:

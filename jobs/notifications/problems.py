@@ -1,9 +1,8 @@
 """Notifications about ongoing problems.
 
-The functions listed in NOTIFIED_TROUBLES yield the problems. One is reported after consecutive checks have
-found it for a few minutes, and again when it is resolved. The delay avoids alerts for a restart of the only
-worker, or for the first seconds after a boot. An alert that is still in the outbox when its problem is
-resolved is withdrawn.
+A problem is reported after consecutive checks have found it for a few minutes, and again when it is resolved.
+The delay avoids alerts for a restart of the only worker, or for the first seconds after a boot. An alert that
+is still in the outbox when its problem is resolved is withdrawn.
 """
 
 from __future__ import annotations
@@ -12,9 +11,6 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from uuid import UUID, uuid5
-
-from django.conf import settings
-from django.utils.module_loading import import_string
 
 from jobs.models import LastingTrouble, Notification, NotificationTarget
 from jobs.models.notification import EventKind, longest_delay, notification_delay
@@ -47,9 +43,10 @@ class Alert:
     reminds: bool = True
 
 
-def enqueue_problem_events(watermark: Watermark, targets: Sequence[NotificationTarget]) -> int:
+def enqueue_problem_events(
+    found: Sequence[Alert], watermark: Watermark, targets: Sequence[NotificationTarget]
+) -> int:
     """Enqueue notifications for persistent and resolved problems, and return their number."""
-    found = _find_problems()
     rows = {row.subject: row for row in LastingTrouble.objects.all()}
     resolved = _delete_resolved(rows, found)
     _withdraw_alerts(resolved)
@@ -66,15 +63,6 @@ def enqueue_problem_events(watermark: Watermark, targets: Sequence[NotificationT
     )  # fmt: skip
     events += _confirmed_events(seen, watermark.now)
     return enqueue_events(events, targets)
-
-
-def _find_problems() -> list[Alert]:
-    by_subject: dict[str, Alert] = {}  # Two functions may yield the same problem.
-    for path in settings.NOTIFIED_TROUBLES:
-        find_alerts = import_string(path)
-        for alert in find_alerts():
-            by_subject[alert.subject] = alert
-    return list(by_subject.values())
 
 
 def _delete_resolved(rows: dict[str, LastingTrouble], found: Sequence[Alert]) -> list[LastingTrouble]:

@@ -17,6 +17,9 @@ from jobs.models import Instance
 from jobs.models.instance import instance_key
 
 SAVE_INTERVAL = timedelta(minutes=1)
+# A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
+# commit. Each scan therefore overlaps the previous one.
+OVERLAP = timedelta(minutes=5)
 
 
 @dataclass(frozen=True)
@@ -28,6 +31,10 @@ class Watermark:
 
     now: datetime
     last: datetime | None
+
+    @property
+    def since(self) -> datetime:
+        return (self.last or self.now) - OVERLAP
 
     def advance(self) -> None:
         """Record that finished jobs have been scanned for notifications up to `now`.

@@ -11,8 +11,8 @@ from typing import Any, TypedDict
 
 from django.db.models import QuerySet
 
+from jobs.kinds import RECOVERY_DRILL
 from jobs.models import QueuedJob
-from jobs.models.history import DRILL
 from jobs.models.pitr import BaseBackup, PitrServer
 from jobs.pitr.servers import unfinished_jobs
 from jobs.pitr.source.source_settings import replay_settings
@@ -97,7 +97,7 @@ def follow_base_backups(server: PitrServer, chain: Chain) -> None:
 
 def automatic_drills(server: PitrServer) -> QuerySet[QueuedJob]:
     """Return the server's unfinished drills that no user asked for."""
-    return unfinished_jobs(server).filter(payload__contains={"mode": DRILL, "scheduled": True})
+    return unfinished_jobs(server).filter(kind=RECOVERY_DRILL, payload__scheduled=True)
 
 
 def cancel_automatic_drills(server: PitrServer, reason: str) -> None:

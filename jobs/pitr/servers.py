@@ -15,11 +15,12 @@ from django.contrib.auth.models import User
 from django.db.models import Q, QuerySet
 
 from jobs.access.roles import refusal_message
-from jobs.databases.conninfo import conninfo_for, server_facts, usable_conninfo
+from jobs.connections.conninfo import conninfo_for, server_facts, usable_conninfo
 from jobs.errors import Forbidden, NotFound
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, PitrServer, QueuedJob
 from jobs.models.queue import IN_QUEUE
+from jobs.models.records import RecoveryRecord
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.util.text import format_names
@@ -248,3 +249,9 @@ def server_of(database: Database, servers: Collection[PitrServer]) -> PitrServer
     addresses = addresses_of(database) if servers else set()
     own = (one for one in servers if one.database_id == database.pk or addresses & known_addresses(one))
     return next(own, None)
+
+
+def recorded_server(record: RecoveryRecord) -> PitrServer | None:
+    """Return the server that a job recovered from, unless its recovery data has been deleted."""
+    servers = PitrServer.objects.select_related("storage", "user")
+    return servers.filter(pk=record.server_id).first() if record.server_id else None

@@ -14,8 +14,8 @@ The SQL is in `sql.py`. Workers poll, so NOTIFY only reduces latency.
 5. Finish. One transaction writes the final status, the history and the timeline. If the response is lost, the
    worker retries and learns whether it committed.
 
-`jobs.kinds.KINDS` names each kind's processor. `jobs.worker.runner.JobRun` writes the final status inside the
-processor's `work` context manager, so that it can still clean up after a lost claim.
+`jobs.worker.runner.JobRun` writes the final status inside the processor's `work` context manager, so that it
+can still clean up after a lost claim.
 
 `jobs.queue.admission` keeps a job queued while its server or target is busy. Advisory locks on that server
 enforce the limits. If another account, host name or instance holds one, the waiting job connects again every

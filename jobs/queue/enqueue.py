@@ -30,7 +30,10 @@ def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:
 def enqueue(
     queue: Queue, user_id: int, payload: dict[str, Any], max_attempts: int = 1, **columns: Any
 ) -> UUID:
-    """Add a job to a queue and return its id. The caller must have validated the payload."""
+    """Add a job to a queue and return its id. The caller must have validated the payload.
+
+    `columns` should have its `kind`. Otherwise that follows from the payload.
+    """
     job = QueuedJob.objects.create(
         queue=queue, user_id=user_id, payload=payload, max_attempts=max_attempts, **columns
     )

@@ -13,22 +13,19 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from datetime import datetime
 from functools import partial
 from typing import Any
 from uuid import UUID
 
-from django.conf import settings
 from django.db import connection, transaction
 from django.db.utils import OperationalError
-from django.utils.module_loading import import_string
 
 from jobs.metadata.locks import is_lock_timeout, lock_timeout
 from jobs.metadata.sql import execute, fetch_rows, sanitize_text
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Status
-from jobs.queue import history, notify, sql
+from jobs.queue import history, hooks, notify, sql
 from jobs.queue.history import record_event
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job, to_job
 from pgbr.util.private_text import hide
@@ -52,14 +49,6 @@ class JobResult:
     worker: str | None
     stalled: int = 0
     values: Mapping[str, Any] = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class Sequel:
-    """The result of a scheduled backup's transient failure: a `note` for its error and any re-run's time."""
-
-    note: str = ""
-    rerun_at: datetime | None = None
 
 
 def retry_delay(failures: int) -> int:
@@ -182,7 +171,7 @@ def fail(job: Job, error: str, *, warn: bool = True, transient: bool = False, **
             return
         error = history.add_target_warning(job, error) if warn else error
         if transient and job.queue == Queue.BACKUP and job.schedule_id and not to_cancel:
-            sequel: Sequel = import_string(settings.AFTER_TRANSIENT_FAILURE)(job)
+            sequel = hooks.installed.after_transient_failure(job)
             values |= {"transient": True, "rerun_at": sequel.rerun_at}
             if sequel.note:
                 error = f"{error[: MAX_ERROR_LENGTH - len(sequel.note) - 1]}\n{sequel.note}"

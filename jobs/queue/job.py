@@ -11,7 +11,7 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
-from jobs.kinds import kind_of_payload
+from jobs.kinds import JobKind, stored_kind
 from jobs.models.queue import QueuedJob, QueueStatus, Readable
 
 RERUN_KEY = "rerun"  # the payload key with the number of a schedule's automatic re-run
@@ -38,6 +38,7 @@ class QueueRow:
 
     id: UUID
     queue: str
+    kind: JobKind
     user_id: int
     payload: Any
     attempts: int
@@ -62,10 +63,10 @@ class Job(QueueRow):
     @property
     def log_fields(self) -> dict[str, Any]:
         claim = {"job": self.id, "queue": self.queue, "attempt": self.attempts, "worker": self.worker}
-        return claim | subject_fields(self.queue, self.payload) | {"schedule_id": self.schedule_id}
+        return claim | subject_fields(self.kind, self.payload) | {"schedule_id": self.schedule_id}
 
 
-def subject_fields(queue: str, payload: Any) -> dict[str, Any]:
+def subject_fields(kind: JobKind, payload: Any) -> dict[str, Any]:
     """Return a job's kind, database, source, target, schedule and size for log lines, without a query.
 
     `database` is the one that a backup reads, or that a restore or migration writes to. `size` is that of the
@@ -77,7 +78,7 @@ def subject_fields(queue: str, payload: Any) -> dict[str, Any]:
         found = (given.get(key) for key in keys)
         return next((one[:MAX_NAME_LENGTH] for one in found if one and isinstance(one, str)), None)
 
-    kind, size = kind_of_payload(queue, given), given.get("source_size")
+    size = given.get("source_size")
     return {
         "kind": kind.log_name or kind.name,
         "database": name("database_name", "target_database_name"),
@@ -114,4 +115,7 @@ def to_job(row: Mapping[str, Any], worker: str, *, begun: bool = False) -> Job:
 def _columns(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the `QueueRow` fields of a row, decoding the payload (Django returns jsonb as text)."""
     columns = {name: row[name] for name in QueueRow.__dataclass_fields__}
-    return columns | {"payload": json.loads(columns["payload"], cls=Readable)}
+    return columns | {
+        "kind": stored_kind(row["kind"]),
+        "payload": json.loads(columns["payload"], cls=Readable),
+    }

@@ -14,6 +14,10 @@ from jobs.models.queue import UNCHECKED
 from jobs.models.unfinished import unfinished_sql
 
 HISTORY_TABLES = {"backup": "backup_jobs", "restore": "restore_jobs", "migration": "migration_jobs"}
+JOB_COLUMNS = (
+    "id, queue, kind, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, "
+    "created_at"
+)
 UUID_PATTERN = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
 
 
@@ -60,6 +64,7 @@ def _database_name(database: str, key: str) -> str:
 
 _COMMON_COLUMNS: Mapping[str, str] = {
     "id": "job.id",
+    "kind": "job.kind",
     "user_id": "job.user_id",
     "created_at": "job.created_at",
     "status": "'running'",
@@ -124,7 +129,7 @@ _COLUMNS_AND_JOINS: Mapping[str, tuple[Mapping[str, str], list[str]]] = {
 # The CTE is MATERIALIZED so that LIMIT holds: a plain subquery may run once per candidate row and claim too
 # many jobs. SKIP LOCKED keeps workers from waiting for each other. This is one auto-committed statement, so
 # no transaction stays open while the job runs.
-_CLAIM = """
+_CLAIM = f"""
 WITH due AS MATERIALIZED (
     SELECT id
     FROM job_queue
@@ -142,17 +147,15 @@ WITH due AS MATERIALIZED (
         attempts = job.attempts + 1
     FROM due
     WHERE job.id = due.id
-    RETURNING job.id, job.queue, job.user_id, job.payload, job.claim_id, job.attempts, job.max_attempts,
-              job.stalls, job.schedule_id, job.slot, job.created_at, job.run_at
+    RETURNING job.*
 ), line AS (
     INSERT INTO job_timeline (job_id, event, attempt, worker)
     SELECT id, 'claimed', attempts, %(worker)s FROM claimed
 )<history>
-SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot,
-       created_at<notify>
+SELECT {JOB_COLUMNS}<notify>
 FROM claimed
 ORDER BY run_at, created_at
-"""
+"""  # noqa: S608  # built only from a constant
 _NOTIFY_PROGRESS = """,
     pg_notify(
         %(channel)s,
@@ -182,9 +185,9 @@ WITH planned AS MATERIALIZED (
                 waits_for text)
 ), queued AS (
     INSERT INTO job_queue
-        (id, queue, user_id, payload, status, attempts, max_attempts, stalls, schedule_id, slot, needs,
+        (id, queue, kind, user_id, payload, status, attempts, max_attempts, stalls, schedule_id, slot, needs,
          waits_for)
-    SELECT id, 'backup', user_id, payload, 'pending', 0, 1, 0, schedule_id, slot, needs, waits_for
+    SELECT id, 'backup', 'backup', user_id, payload, 'pending', 0, 1, 0, schedule_id, slot, needs, waits_for
     FROM planned
     WHERE NOT EXISTS (
         SELECT FROM backup_jobs AS history
@@ -304,9 +307,8 @@ WHERE id = %(id)s AND claim_id = %(claim_id)s AND status = 'active'
 #
 # Ordering by claim_id makes PostgreSQL use an index scan on job_queue_held, which marks the entries of
 # finished jobs as dead. A bitmap scan would read every job that ended since the last vacuum.
-STALE = """
-SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
-       locked_by, cancel_requested_at IS NOT NULL AS cancelled,
+STALE = f"""
+SELECT {JOB_COLUMNS}, locked_by, cancel_requested_at IS NOT NULL AS cancelled,
        EXTRACT(EPOCH FROM now() - heartbeat_at)::float8 AS silent_for
 FROM job_queue
 WHERE status = 'active'
@@ -320,34 +322,32 @@ WHERE status = 'active'
 ORDER BY claim_id
 LIMIT %(batch)s
 FOR UPDATE SKIP LOCKED
-"""
+"""  # noqa: S608  # built only from a constant
 
-LOCK_UNFINISHED = """
-SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
-       status, locked_by
+LOCK_UNFINISHED = f"""
+SELECT {JOB_COLUMNS}, status, locked_by
 FROM job_queue
 WHERE id = %(id)s AND status IN ('pending', 'active')
 FOR UPDATE
-"""
+"""  # noqa: S608  # built only from a constant
 
 # Find the active jobs of a process that its supervisor has seen exit.
-CLAIMED_BY_WORKER = """
-SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
-       locked_by, cancel_requested_at IS NOT NULL AS cancelled
+CLAIMED_BY_WORKER = f"""
+SELECT {JOB_COLUMNS}, locked_by, cancel_requested_at IS NOT NULL AS cancelled
 FROM job_queue
 WHERE status = 'active' AND locked_by = %(worker)s
 ORDER BY id
 FOR UPDATE SKIP LOCKED
-"""
+"""  # noqa: S608  # built only from a constant
 
 # Find jobs that a process claimed without receiving the response.
-UNCONFIRMED_CLAIMS = """
-SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at
+UNCONFIRMED_CLAIMS = f"""
+SELECT {JOB_COLUMNS}
 FROM job_queue
 WHERE status = 'active' AND locked_by = %(worker)s AND claim_id <> ALL(%(known)s)
 ORDER BY id
 FOR UPDATE SKIP LOCKED
-"""
+"""  # noqa: S608  # built only from a constant
 
 CANCEL_QUEUED = """
 UPDATE job_queue

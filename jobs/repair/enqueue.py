@@ -16,15 +16,14 @@ from django.db import transaction
 from jobs.access.audit import record_action
 from jobs.access.secrets import encrypt
 from jobs.catalog.encryption import require_key
+from jobs.connections.conninfo import conninfo_for
+from jobs.connections.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.databases.admission_rules import target_need
-from jobs.databases.conninfo import conninfo_for
 from jobs.databases.memberships import grant_advice, inherits_privileges, joinable_owners
-from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
 from jobs.models import RestoreJob
 from jobs.models.base import Queue
-from jobs.models.history import PREVIEW
 from jobs.pitr.points.scrubs import refreshes_of
 from jobs.pitr.recovery.check import FUTURE_DUMP
 from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
@@ -43,12 +42,12 @@ from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.run import blocking_findings, is_blocked
 from jobs.restore.preflight.target_state import check_server
-from jobs.restore.protection import protection_reason
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.runtime.acceptance import accepted_risks, require_checks
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import CONNECT_SECONDS, interactive_call, work_directory
+from jobs.target.protection import protection_reason
 from jobs.target.tables import queries
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -94,14 +93,19 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
         payload |= {PITR_KEY: str(source.server.id)} if source.server else {}
         # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
         job_id = enqueue(
-            Queue.RESTORE, row.user_id, payload, sealed_key=encrypt("\n".join(order.keys)), **needs
+            Queue.RESTORE,
+            row.user_id,
+            payload,
+            kind=order.kind,
+            sealed_key=encrypt("\n".join(order.keys)),
+            **needs,
         )
         row.id = job_id
         row.save(force_insert=True)
         stored.put_filter(job_id, order)
         if order.origin:
             stored.put_origin(job_id, order.origin)
-        action = "preview repair" if order.mode == PREVIEW else "repair"
+        action = "preview repair" if order.is_preview else "repair"
         record_action(
             by, action, source.server or database, job=str(job_id), target=order.target_name, **accepted
         )
@@ -111,7 +115,7 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
 def rerun_repair(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a repair or preview like an earlier one. Raises `ServiceError` if its source is gone."""
     order = recorded_order(row, stored.load_filter(row))
-    return enqueue_repair(replace(order, preview_id=None) if row.mode == PREVIEW else order, by=by)
+    return enqueue_repair(replace(order, preview_id=None) if order.is_preview else order, by=by)
 
 
 def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
@@ -138,10 +142,10 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
                 if not blocking_findings(findings):
                     raise
                 findings.append(Finding("stop", str(error)))  # The refusal must not hide the risk.
-    if order.mode == PREVIEW:  # It changes nothing, so no risk stops it.
+    if order.is_preview:  # It changes nothing, so no risk stops it.
         findings = [replace(finding, level="warn") if finding.risk else finding for finding in findings]
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
-    return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
+    return result if order.is_preview else add_queue_warning(result, order.database, order.target_name)
 
 
 def _check_tables(

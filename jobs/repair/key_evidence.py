@@ -11,6 +11,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from jobs.errors import ServiceError
+from jobs.kinds import PREVIEWS, REPAIRS
 from jobs.models import RestoreJob
 from jobs.pitr.servers import server_covering
 from jobs.queue.job import Job
@@ -209,7 +210,7 @@ class KeyEvidence:
     def _advised_statements(self) -> list[str]:
         since, _ = self._start.span(self._order.database)
         jobs = RestoreJob.objects.filter(
-            database=self._order.database, repair__isnull=False, created_at__gt=since
+            database=self._order.database, kind__in=(*REPAIRS, *PREVIEWS), created_at__gt=since
         )
         statements: list[str] = []
         for advised in jobs.values_list("repair__result__sequence_statements", flat=True):

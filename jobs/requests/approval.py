@@ -9,14 +9,14 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 
-from jobs import services
 from jobs.errors import Conflict, ServiceError
-from jobs.migrate.enqueue import MigrationOrder
+from jobs.migrate.check import check_migration
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
 from jobs.repair.enqueue import check_repair, enqueue_repair
 from jobs.repair.orders.order import RepairOrder
-from jobs.restore.check import CheckResult
-from jobs.restore.enqueue import RestoreOrder
+from jobs.restore.check import CheckResult, check_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.preflight.run import is_blocked, sort_by_severity
 from jobs.restore.sequence_check import NOTHING_TO_ADVANCE
 from jobs.risks.found import FoundRisk
@@ -87,9 +87,9 @@ class Checked(Generic[Order]):
         self.approve(confirm)
         order: AnyOrder = self.order
         if isinstance(order, RestoreOrder):
-            return services.enqueue_restore(order, by=self.by)
+            return enqueue_restore(order, by=self.by)
         if isinstance(order, MigrationOrder):
-            return services.enqueue_migration(order, by=self.by)
+            return enqueue_migration(order, by=self.by)
         if isinstance(order, RepairOrder):
             return enqueue_repair(order, by=self.by)
         return enqueue_recovery(order, by=self.by)
@@ -107,9 +107,9 @@ def check_order(order: Order, *, by: User) -> Checked[Order]:
 
 def _run_check(order: AnyOrder, by: User) -> CheckResult:
     if isinstance(order, RestoreOrder):
-        return services.check_restore(order, by=by)
+        return check_restore(order, by=by)
     if isinstance(order, MigrationOrder):
-        return services.check_migration(order, by=by)
+        return check_migration(order, by=by)
     if isinstance(order, RepairOrder):
         return check_repair(order, by=by)
     return check_recovery(order, by=by)

@@ -10,7 +10,7 @@ from django.contrib.auth.models import User
 from django.db.models import Q
 
 from jobs.access.audit import object_type_of
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.lookup import find_database
 from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname

@@ -8,10 +8,10 @@ from typing import Any
 
 from django.contrib.auth.models import User
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Conflict, InvalidValue, NotFound, ServiceError, as_invalid_value
+from jobs.kinds import PREVIEW, REPAIR
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
-from jobs.models.history import PREVIEW, REPAIR
 from jobs.pitr import transactions
 from jobs.pitr.older_servers import find_target
 from jobs.pitr.recovery.latest import Moment
@@ -85,7 +85,7 @@ def read_repair_choices(
     for name, value in policy.items():
         if not CHOICES[name].is_switch and isinstance(value, Sequence):
             _names(name, value)
-    mode = PREVIEW if preview else REPAIR
+    mode = (PREVIEW if preview else REPAIR).mode
     return RepairChoices(mode, selection, policy, options or {}, keys)
 
 
@@ -207,7 +207,7 @@ def build_apply(
     so no default changes what was previewed. Raises `ServiceError`.
     """
     require_job_rights(row, by)
-    report = recorded_report(row.repair)
+    report = recorded_report(row.repair_record.result)
     if row.completed_at is None:
         raise Conflict(f"Job {row.id} has not finished. Wait for it, and check its counts.")
     if report is None or stored.available_until(row) is None:
@@ -238,13 +238,13 @@ def build_apply(
 def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User) -> RepairOrder:
     """Return a preview like the job's that includes the tables which refer to its rows."""
     require_job_rights(row, by)
-    order, report = recorded_order(row, stored.load_filter(row)), recorded_report(row.repair)
+    order, report = recorded_order(row, stored.load_filter(row)), recorded_report(row.repair_record.result)
     selection = order.selection
     where = tuple(_bound_to(selection.tables, condition) for condition in selection.where)
     tables = (*selection.tables, *(report.referring if report else ()))
     return replace(
         order,
-        mode=PREVIEW,
+        mode=PREVIEW.mode,
         selection=replace(selection, tables=tables, where=where),
         policy=replace(order.policy, groups=()),
         keys=keys,
@@ -264,7 +264,7 @@ def build_with_transactions(row: RestoreJob, ids: str, keys: Sequence[str] = (),
     if not isinstance(source, Transactions):
         raise ServiceError(f"Job {row.id} does not revert transactions.")
     policy = replace(order.policy, groups=()).as_dict()
-    choices = RepairChoices(PREVIEW, RepairSelection(()), policy, order.flags, keys)
+    choices = RepairChoices(PREVIEW.mode, RepairSelection(()), policy, order.flags, keys)
     larger = build_revert(source.server, order.database, choices, [*map(str, source.ids), ids], by=by)
     return replace(larger, origin=stored.load_origin(row))
 

@@ -24,7 +24,7 @@ from jobs.access.roles import Role, require_role
 from jobs.catalog import artifact
 from jobs.catalog.artifact import BackupFile
 from jobs.catalog.encryption import require_key
-from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.connections.conninfo import conninfo_for, parse_connection
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, QueuedJob, Upload
 from jobs.models.base import Queue

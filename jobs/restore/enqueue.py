@@ -16,9 +16,10 @@ from jobs.access.secrets import encrypt
 from jobs.catalog import expired_runs
 from jobs.catalog.encryption import require_key
 from jobs.catalog.usable_copies import no_survivor_message
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.admission_rules import target_need
-from jobs.databases.conninfo import conninfo_for
 from jobs.errors import NotFound, ServiceError
+from jobs.kinds import RESTORE
 from jobs.models import BackupJob, Database, RestoreJob, Upload
 from jobs.models.base import Queue
 from jobs.models.history import Status
@@ -26,10 +27,10 @@ from jobs.models.storage import CopyState
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.held import find_holder
-from jobs.restore.protection import protected_by_address
 from jobs.restore.token_limits import require_allowed_target
 from jobs.runtime.acceptance import accepted_risks, require_checks
 from jobs.target import names
+from jobs.target.protection import protected_by_address
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidFlags
@@ -84,7 +85,12 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
     needs = need_columns([target_need(order.database.user_id, conninfo, order.target_name)])
     # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
     job_id = enqueue(
-        Queue.RESTORE, order.database.user_id, payload, sealed_key=encrypt("\n".join(order.keys)), **needs
+        Queue.RESTORE,
+        order.database.user_id,
+        payload,
+        kind=RESTORE,
+        sealed_key=encrypt("\n".join(order.keys)),
+        **needs,
     )
     record_action(
         by, "restore", order.database, job=str(job_id), mode=order.mode, target=order.target_name, **accepted

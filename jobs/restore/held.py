@@ -21,7 +21,6 @@ from pgbr.postgres.database_settings import printable, read_settings
 from pgbr.util.text import format_bytes
 
 SIZE = "SELECT pg_catalog.pg_database_size(%s::name)"
-RECOVERY_KEYS = ("server_id", "source_database", "at", "before")
 
 
 @dataclass(frozen=True)
@@ -84,7 +83,8 @@ def find_holder(row: RestoreJob) -> RestoreJob | None:
 
 
 def _recovered(row: RestoreJob) -> list[object]:
-    return [(row.recovery or {}).get(key) for key in RECOVERY_KEYS]
+    record = row.recovery_record
+    return [record.server_id, record.source_database, record.at, record.before]
 
 
 def release(row: RestoreJob) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import psycopg
 
-from jobs.databases.metadata_database import is_own_database
+from jobs.connections.metadata_database import is_own_database
 from jobs.models import RestoreJob
 from jobs.queue.job import Job
 from jobs.restore.access_check.check import DID_NOT_FINISH
@@ -22,7 +22,6 @@ from jobs.restore.last_check import decide_swap
 from jobs.restore.loss_report import LossReport
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.preflight.target_state import check_database, check_server
-from jobs.restore.protection import protection_reason
 from jobs.restore.request import RestoreRequest
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.suspect_backup import check_suspect_backup
@@ -36,6 +35,7 @@ from jobs.runtime.summaries import warnings_of
 from jobs.target import create, private
 from jobs.target.destination import DestinationSpec, SwapOutcomeUnknown, promote, save_history
 from jobs.target.lock import TargetLock
+from jobs.target.protection import protection_reason
 from jobs.target.sequence_handover import SequenceHandover
 from jobs.target.settings import apply_settings
 from jobs.target.settings_plan import SettingsPlan

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
+from jobs.connections.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.models import BackupJob
 from jobs.restore.access_check.forecast import forecast_access
 from jobs.restore.extensions.usage import Source
@@ -38,7 +38,6 @@ from jobs.restore.preflight.run import (
 )
 from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
-from jobs.restore.protection import protection_reason
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.scrubbed_target import DataSource, check_scrubbed_target
 from jobs.restore.suspect_backup import check_suspect_backup
@@ -54,6 +53,7 @@ from jobs.runtime.steps_left import StepLeft, note_unchecked
 from jobs.target.create import DatabaseProperties
 from jobs.target.lock import TargetLock, find_database_oid
 from jobs.target.properties import source_properties
+from jobs.target.protection import protection_reason
 from jobs.target.role_creation import create_roles
 from jobs.target.settings_plan import SettingsPlan, plan_settings
 from jobs.target.tables.exclusions import check_lost_exclusions

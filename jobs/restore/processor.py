@@ -193,9 +193,9 @@ def prepare_restore(
 
 
 def _previous_refresh_warnings(row: RestoreJob) -> list[str]:
-    if row.mode != REFRESH:
+    if row.kind is not REFRESH:
         return []
-    refreshes = RestoreJob.objects.filter(mode=REFRESH, database=row.database_id, target_name=row.target_name)
+    refreshes = RestoreJob.objects.filter(kind=REFRESH, database=row.database_id, target_name=row.target_name)
     previous = refreshes.filter(status=Status.COMPLETED).order_by("created_at").last()
     return warnings_of(previous) if previous and not previous.undone_at else []
 

@@ -9,7 +9,7 @@ from uuid import UUID
 from jobs.access.secrets import decrypt
 from jobs.catalog import artifact, copies
 from jobs.catalog.artifact import BackupFile
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Storage, Upload
 from jobs.queue.job import Job, current_owner
 from jobs.runtime.interface import JobFailed

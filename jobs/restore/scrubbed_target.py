@@ -8,11 +8,11 @@ from functools import partial
 from pathlib import Path
 from uuid import UUID
 
-from jobs.databases.metadata_database import QueryRunner
+from jobs.connections.metadata_database import QueryRunner
 from jobs.models import BackupJob, Database
-from jobs.restore.protection import GuardedDatabase, find_by_address, find_target, load_guarded
 from jobs.risks.found import FoundRisk
 from jobs.runtime.finding import Finding
+from jobs.target.protection import GuardedDatabase, find_by_address, find_target, load_guarded
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session

@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from jobs.access.audit import record_action
 from jobs.access.secrets import encrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.kinds import PITR_KEY, ROW_HISTORY
 from jobs.models import Database, PitrServer, RestoreJob
 from jobs.models.base import Queue
@@ -54,12 +54,15 @@ def enqueue_history(order: HistoryOrder, notices: Sequence[str], *, by: User) ->
     stored.require_rights(database, by)
     owner = database.user if database.user.is_superuser else by
     table = order.query.table or ALL_TABLES
-    columns = {"mode": ROW_HISTORY, "database_name": database.name, "source_name": table}
+    columns = {"mode": ROW_HISTORY.mode, "database_name": database.name, "source_name": table}
     # A worker of 1.2.0 takes this for a recovery. It fails it at once, for its mode and its lack of a target.
     payload = columns | {"database_id": str(database.id), PITR_KEY: str(server.id)}
-    job_id = enqueue(Queue.RESTORE, owner.pk, payload, sealed_key=encrypt("\n".join(order.keys)))
+    job_id = enqueue(
+        Queue.RESTORE, owner.pk, payload, kind=ROW_HISTORY, sealed_key=encrypt("\n".join(order.keys))
+    )
     RestoreJob.objects.create(
         id=job_id,
+        kind=ROW_HISTORY,
         user_id=owner.pk,
         database=database,
         flags={"notices": list(notices)},

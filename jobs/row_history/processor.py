@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import RestoreJob
 from jobs.pitr.recovery.processor import private_keys_of
 from jobs.pitr.recovery.replay import Progress

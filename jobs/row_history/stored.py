@@ -80,7 +80,7 @@ def require_rights(database: Database, by: User) -> None:
 
 def find_history(user: User, job_id: UUID) -> RestoreJob:
     """Return the job of a row history that the user may see. Raises `NotFound`."""
-    row = visible_to(user, RestoreJob.objects.filter(id=job_id, mode=ROW_HISTORY)).first()
+    row = visible_to(user, RestoreJob.objects.filter(id=job_id, kind=ROW_HISTORY)).first()
     if row is None:
         raise NotFound(f"Row history {job_id} was not found.")
     return row
@@ -90,7 +90,7 @@ def recorded_source(row: RestoreJob) -> tuple[PitrServer, Database]:
     """Return a job's server and database. Raise `ServiceError` if one is gone."""
     if row.database is None:
         raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
-    return recorded_target(row.recovery)[0], row.database
+    return recorded_target(row)[0], row.database
 
 
 def view_query(row: RestoreJob, *, by: User) -> HistoryQuery:

@@ -5,14 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
-from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from django.conf import settings
-from django.utils.module_loading import import_string
-
-from jobs.kinds import kind_of_payload
 from jobs.queue.job import Job
 from jobs.runtime import scratch
 
@@ -73,30 +68,6 @@ class HandBack(Exception):
     def __init__(self, reason: str, delay: float) -> None:
         super().__init__(reason)
         self.delay = delay
-
-
-@lru_cache(maxsize=16)
-def _load(path: str) -> Processor:
-    return import_string(path)()  # type: ignore[no-any-return]
-
-
-class KindProcessor:
-    """The processor of every queue, which passes each job to the processor of its kind."""
-
-    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
-        return _load(kind_of_payload(job.queue, job.payload).processor).work(job, control)
-
-
-def processor_for(queue: str, payload: object = None) -> Processor:
-    """Return a job's processor. Raise `JobFailed` if there is none.
-
-    The settings can replace the processor of a queue, as the benchmarks do, except for PITR jobs.
-    """
-    kind = kind_of_payload(queue, payload)
-    path = kind.processor if kind.pitr else settings.PROCESSORS.get(queue)
-    if path is None:
-        raise JobFailed(f"This version of pgbr cannot run {queue} jobs.")
-    return _load(path)
 
 
 @contextmanager

@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from jobs.access.audit import migration_name
-from jobs.kinds import ROW_HISTORY, JobKind
+from jobs.kinds import JobKind
 from jobs.models import HistoryRow, QueuedJob
 from jobs.models.base import Queue
-from jobs.models.history import PREVIEW
 from pgbr.postgres.dump.scope import Scope, scope_of
 from pgbr.util.text import pluralize
 
@@ -65,7 +64,7 @@ def subject_of(job: HistoryRow | QueuedJob) -> JobSubject:
     connection = text("target_database_name" if kind.queue == Queue.MIGRATION else "database_name")
     if kind.queue == Queue.BACKUP:
         return JobSubject(kind, connection, scope=scope_of(given.get("flags")))
-    if kind.writes or kind.mode in (PREVIEW, ROW_HISTORY):
+    if kind.writes or kind.names_target:
         return JobSubject(kind, connection, text("target_name") or None, text("source_database_name"))
     # With `drill --at`, the connection only provides the server. The source name is "database, time".
     return JobSubject(kind, connection, tested=text("source_name").rpartition(", ")[0] or connection)

@@ -18,10 +18,10 @@ from django.db.models.functions import Now
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
-from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.connections.conninfo import conninfo_for, parse_connection
+from jobs.connections.metadata_database import REGISTRATION_ID
 from jobs.databases.discovery import INHERITED_COLUMNS, registered_names
 from jobs.databases.editing import DatabaseChange, require_full_access, unique_name
-from jobs.databases.metadata_database import REGISTRATION_ID
 from jobs.databases.registration import interactive_session
 from jobs.errors import Conflict, NotFound
 from jobs.migrate.enqueue import saved_target

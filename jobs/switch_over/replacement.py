@@ -11,16 +11,15 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import Q
 
-from jobs.access.roles import Role, require_role, visible_to
+from jobs.access.roles import Role, require_role, visible_or_all
 from jobs.catalog.backup_queries import good_backups, taken_at
 from jobs.databases.editing import unique_name
 from jobs.databases.registration import register
 from jobs.models import BackupJob, Database, MigrationJob, PitrServer, RestoreJob
 from jobs.models.history import Status
 from jobs.models.pitr import WalFile
-from jobs.pitr.servers import addresses_of, default_targets, server_covering
+from jobs.pitr.servers import addresses_of, default_targets, recorded_server, server_covering
 from jobs.restore.check import list_database_names
-from pgbr.util.text import valid_uuids
 
 WHOLE_MODES = ("new", "empty", "replace")
 MAX_RESTORES = 50
@@ -40,9 +39,7 @@ class Move:
         """The time up to which the restored database has every commit of its source, if that is known."""
         if self.job.backup:
             return taken_at(self.job.backup)
-        recovery = self.job.recovery or {}
-        moment = recovery.get("at") or recovery.get("last_commit_at")
-        return datetime.fromisoformat(moment) if moment else None
+        return self.job.recovery_record.includes_until
 
     def has_newer_data(self) -> bool:
         """Return whether a backup or the WAL may have commits of the source that the job did not restore."""
@@ -87,22 +84,22 @@ def add_replacement(lost: Database, url: str, *, by: User) -> Database:
     return added
 
 
-def moves_into(ids: Collection[UUID], by: User) -> list[Move]:
+def moves_into(ids: Collection[UUID], by: User | None) -> list[Move]:
     """Return the moves among the latest restores into these databases, newest first."""
-    jobs = visible_to(by, RestoreJob.objects.filter(status=Status.COMPLETED, mode__in=WHOLE_MODES))
+    jobs = visible_or_all(by, RestoreJob.objects.filter(status=Status.COMPLETED, mode__in=WHOLE_MODES))
     jobs = jobs.filter(switched_at=None).defer("log").order_by("-created_at")
     found = [pk for pk, target in jobs.values_list("pk", "database_id")[:MAX_RESTORES] if target in ids]
     moves = [move_of(job, by) for job in jobs.filter(pk__in=found[:MAX_MOVES])]
     return [move for move in moves if move]
 
 
-def move_of(job: RestoreJob, by: User) -> Move | None:
+def move_of(job: RestoreJob, by: User | None) -> Move | None:
     """Return the move that a job may have begun, for as long as both entries exist."""
     target = job.database
     is_whole = job.status == Status.COMPLETED and job.mode in WHOLE_MODES
     if not is_whole or job.undone_at or job.dropped_at or job.switched_at or target is None:
         return None
-    visible = visible_to(by, Database.objects.all())
+    visible = visible_or_all(by, Database.objects.all())
     if not (addresses_of(target) and visible.filter(pk=target.pk, refreshed_by=None).exists()):
         return None
     source = _left_behind(job, target)
@@ -115,9 +112,9 @@ def move_of(job: RestoreJob, by: User) -> Move | None:
 def _left_behind(job: RestoreJob, target: Database) -> Database | None:
     """Return the job's source, if its URL leads to another server than the target's."""
     sources = [job.backup.database] if job.backup and job.backup.database else []
-    if job.recovery:
-        for server in PitrServer.objects.filter(pk__in=valid_uuids([job.recovery.get("server_id")])):
-            sources = default_targets(server, job.recovery.get("source_database", ""))
+    record = job.recovery_record
+    if server := recorded_server(record):
+        sources = default_targets(server, record.source_database)
     if any(addresses_of(each) & addresses_of(target) for each in sources):
         return None
     # Another owner's entry must not get the target's connection, and the old one of a switch stays behind.

@@ -11,15 +11,15 @@ from psycopg import sql
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_all_databases, require_role
-from jobs.databases.conninfo import server_facts, usable_conninfo
+from jobs.connections.conninfo import server_facts, usable_conninfo
 from jobs.errors import Conflict
 from jobs.models import Database
 from jobs.restore.enqueue import require_visible
 from jobs.restore.extensions import timescaledb
-from jobs.restore.same_database import is_same_database
 from jobs.runtime.control import JobControl
 from jobs.runtime.request_limits import interactive_call
 from jobs.target.lock import TargetLock, find_database_name
+from jobs.target.same_database import is_same_database
 from jobs.target.undo_state import TargetJob
 from jobs.undo.operations import lock_job_target
 from pgbr.postgres.client.connection.conninfo import Conninfo

@@ -21,19 +21,17 @@ from django.db.models.functions import Now
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, visible_to
 from jobs.access.secrets import decrypt
-from jobs.databases.conninfo import conninfo_for, parse_connection
-from jobs.databases.metadata_database import run_directly
+from jobs.connections.conninfo import conninfo_for, parse_connection
+from jobs.connections.metadata_database import run_directly
 from jobs.errors import Conflict, NotFound, ServiceError
-from jobs.kinds import REFRESH
+from jobs.kinds import REFRESH, REPAIRS
 from jobs.models import DeletedRepair, MigrationJob, QueuedJob, RestoreJob
-from jobs.models.history import REPAIR
 from jobs.models.queue import IN_QUEUE
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.policy import Policy
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.held import drop_held
-from jobs.restore.protection import protection_reason
 from jobs.restore.token_limits import require_own_target
 from jobs.risks.found import FoundRisk
 from jobs.risks.table import Effect
@@ -44,6 +42,7 @@ from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, tim
 from jobs.runtime.risk_log import RiskLog
 from jobs.target import create, names, private
 from jobs.target.lock import TargetLock, find_database_oid, lock_target
+from jobs.target.protection import protection_reason
 from jobs.target.sequence_handover import SequenceHandover
 from jobs.target.swap import Rename, swap_databases
 from jobs.target.undo_state import (
@@ -73,7 +72,6 @@ from pgbr.util.text import MAX_NAMES_SHOWN, join_first
 PER_DATABASE_SECONDS, PER_USER_SECONDS = 120.0, 300
 FOR_REDO = "Anything written since the restore is set aside for Redo."
 FOR_UNDO = "Anything written since the Undo is set aside for the next one."
-MAY_BE_UNSCRUBBED = "The data from before the refresh may hold values that were not scrubbed"
 
 log = logging.getLogger(__name__)
 
@@ -155,7 +153,7 @@ def _undo_or_redo(
     require_visible(row, by)
     if row.kept_name is None:
         raise ServiceError(f"Job {row.pk} has no previous database or rows, so there is nothing to undo.")
-    if policy != Policy() and row.mode != REPAIR:
+    if policy != Policy() and row.kind not in REPAIRS:
         raise ServiceError(f"Job {row.pk} is not a repair, so it has no conflicts to skip.")
     _require_within_token_limit(row, by)
     _refuse_unfinished(row)
@@ -193,7 +191,7 @@ def _require_within_token_limit(row: TargetJob, by: User) -> None:
 
 def undo_message(row: TargetJob) -> str:
     """Return the message that confirms an undo."""
-    if isinstance(row, RestoreJob) and row.mode == REPAIR:
+    if isinstance(row, RestoreJob) and row.kind in REPAIRS:
         return _reversal_message(row, "undone")
     if table := _new_table(row):
         return f"The table {table} was removed from {row.target_name}."
@@ -202,12 +200,12 @@ def undo_message(row: TargetJob) -> str:
             f"The selected tables in {row.target_name} are back in their state before the restore. {FOR_REDO}"
         )
     message = f"{row.target_name} is back in its state before the restore. {FOR_REDO}{_scheduler_note(row)}"
-    return f"{message} {MAY_BE_UNSCRUBBED}." if row.mode == REFRESH else message
+    return f"{message} {row.kind.undo_warning}." if row.kind.undo_warning else message
 
 
 def redo_message(row: TargetJob) -> str:
     """Return the message that confirms a redo."""
-    if isinstance(row, RestoreJob) and row.mode == REPAIR:
+    if isinstance(row, RestoreJob) and row.kind in REPAIRS:
         return _reversal_message(row, "redone")
     if table := _new_table(row):
         return f"The table {table} is back in {row.target_name}."
@@ -221,7 +219,7 @@ def _new_table(row: TargetJob) -> object:
 
 
 def _reversal_message(row: RestoreJob, verb: str) -> str:
-    result = (row.repair or {})["undo"]
+    result = row.repair_record.undo
     tables = join_first(
         [str(table) for table in RepairReport.from_dict(result).tables], MAX_NAMES_SHOWN, "; "
     )
@@ -231,8 +229,8 @@ def _reversal_message(row: RestoreJob, verb: str) -> str:
 
 def left_by_reversal(row: TargetJob) -> list[FoundRisk]:
     """Return the damage that the last Undo or Redo of a repair has left."""
-    result = (row.repair or {}).get("undo") if isinstance(row, RestoreJob) else None
-    risks = map(FoundRisk.from_dict, (result or {}).get("risks", ()))
+    result = row.repair_record.undo if isinstance(row, RestoreJob) else {}
+    risks = map(FoundRisk.from_dict, result.get("risks", ()))
     return [risk for risk in risks if risk.effect == Effect.UNFINISHED]
 
 
@@ -358,7 +356,7 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction, accepted: 
         Rename(row.kept_name or "", row.target_name, kept_oid),
     ]
     first = None
-    if row.mode == REFRESH:
+    if row.kind is REFRESH:
         first = partial(
             private.switch_connections, lock.maintenance_session, row.target_name, row.kept_name or ""
         )

@@ -10,8 +10,9 @@ from django.db import transaction
 from django.db.models.functions import Now
 
 from jobs.errors import ServiceError
+from jobs.kinds import DRILLS, REPAIRS
 from jobs.models import QueuedJob, RestoreJob
-from jobs.models.history import DRILL, REPAIR, Status
+from jobs.models.history import Status
 from jobs.repair.engine.running import committed_repair
 from jobs.restore.extensions.timescaledb import start_workers
 from jobs.restore.held import release
@@ -40,7 +41,7 @@ def reconcile_finished_jobs() -> int:
     """
     count = 0
     # A drill's temporary database was removed together with its temporary server.
-    drills = RestoreJob.objects.filter(mode=DRILL, target_name="", completed_at__isnull=False)
+    drills = RestoreJob.objects.filter(kind__in=DRILLS, target_name="", completed_at__isnull=False)
     drills.exclude(temporary_name=None).update(temporary_name=None)
     for row in iterate_fairly(completed_at__gt=Now() - RETRY_PERIOD, temporary_name__isnull=False):
         if row.held_name:
@@ -93,7 +94,7 @@ def _reconcile_job(row: TargetJob) -> None:
         destination.drop_leftovers(lock, row.pk)
         start_workers(lock)
         columns: dict[str, Any] = {"temporary_name": None}
-        if isinstance(row, RestoreJob) and row.mode == REPAIR:
+        if isinstance(row, RestoreJob) and row.kind in REPAIRS:
             columns |= _repair_columns(lock, row)
         elif committed := committed_columns(lock, row):
             columns |= committed | {"error": f"{row.error or ''} {TABLES_COMMITTED}".strip()}

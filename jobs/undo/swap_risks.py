@@ -27,7 +27,7 @@ def require_accepted(lock: TargetLock, row: TargetJob, action: UndoAction, accep
     """
     risks = list(replication_risks(inspect_target(lock.any_session, None, lock.name), via_swap=True))
     try:
-        flags = RestoreFlags() if row.mode == REFRESH else RestoreFlags.from_dict(restore_options(row))
+        flags = RestoreFlags() if row.kind is REFRESH else RestoreFlags.from_dict(restore_options(row))
         access = SwappedAccess(lock, row.kept_name or "", flags)
         if not access.is_reported(warnings_of(row), is_undo=action == "undo"):
             remedy = "Make the privileges and policies of both databases the same first."

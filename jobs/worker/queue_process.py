@@ -27,6 +27,7 @@ from jobs.queue.heartbeat import active_claims, send_heartbeats
 from jobs.queue.notify import Listener
 from jobs.queue.reap import reap_dead_worker
 from jobs.runtime.control import Stop
+from jobs.runtime.interface import Processor
 from jobs.worker import registry
 from jobs.worker.registry import ProcessIdentity
 from jobs.worker.runner import JobRun
@@ -48,6 +49,7 @@ class QueueProcess:
     def __init__(
         self,
         identity: ProcessIdentity,
+        processor: Processor,
         *,
         drain: bool = False,
         predecessor: str | None = None,
@@ -58,6 +60,7 @@ class QueueProcess:
         `predecessor` is the name of the dead process that this one replaces. `on_job_count` receives the
         number of running jobs, even while the main thread is blocked.
         """
+        self._processor = processor
         self._on_job_count = on_job_count
         self.queue = identity.role
         self.concurrency = identity.concurrency
@@ -185,7 +188,7 @@ class QueueProcess:
         self._claim_unconfirmed = False
         self._follow_reconnect()
         for job in jobs:
-            run = JobRun(job)
+            run = JobRun(job, self._processor)
             self.running[job.claim_id] = run
             threading.Thread(target=self._run_job, args=[run], name=f"job-{job.id}", daemon=True).start()
         self._report_job_count()

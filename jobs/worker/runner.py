@@ -16,7 +16,13 @@ from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import first_line, is_transient
-from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, VerdictUnknown, processor_for
+from jobs.runtime.interface import (
+    FailedAtTarget,
+    HandBack,
+    JobFailed,
+    Processor,
+    VerdictUnknown,
+)
 from jobs.runtime.private_details import with_details
 from jobs.runtime.progress_state import blocking_message
 from jobs.runtime.risk_log import RiskLog
@@ -32,8 +38,9 @@ log = logging.getLogger(__name__)
 class JobRun:
     """One execution of a claimed job."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, processor: Processor) -> None:
         self.job = job
+        self._processor = processor
         self.control = JobControl(partial(finish.require_claim, job))
         if isinstance(job.payload, dict):
             self.control.risks = RiskLog(job.payload.get("accept", ()))
@@ -92,8 +99,7 @@ class JobRun:
     def _work(self) -> None:
         if not self.job.begun:
             self._write(partial(finish.start, self.job))
-        processor = processor_for(self.job.queue, self.job.payload)
-        with processor.work(self.job, self.control) as outcome:
+        with self._processor.work(self.job, self.control) as outcome:
             self._size = outcome.columns.get("size")
             columns = with_details(outcome.columns) | self.control.risks.columns()
             self._write(partial(finish.complete, self.job, outcome.also, **columns))

@@ -12,24 +12,23 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
 from django.conf import settings
-from django.utils.module_loading import import_string
 from gunicorn.systemd import sd_notify
 
-from jobs.kinds import KINDS
 from jobs.models.base import Queue
 from jobs.models.pitr import PitrServer
 from jobs.models.worker import UPKEEP
+from jobs.runtime.interface import Processor
 from jobs.runtime.programs import toolsets
 from jobs.worker.liveness import Demand, Liveness, LivenessFile
 from jobs.worker.queue_process import CLEANUP_SECONDS, QueueProcess
 from jobs.worker.registry import ProcessIdentity, new_process_name
 from jobs.worker.signals import WakePipe, unless_ignored
-from jobs.worker.upkeep import UpkeepProcess, UpkeepTask
+from jobs.worker.upkeep import Task, UpkeepProcess, UpkeepTask
 from jobs.worker.wal_process import WalProcess
 from pgbr.allocator import limit_malloc_arenas
 from pgbr.storage.s3 import client
@@ -231,37 +230,26 @@ class Supervisor:
         return "respond" if hung and not child.liveness.has_running_jobs else None
 
 
-def create_supervisor(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
+def create_supervisor(
+    queues: list[str], concurrency: int, processor: Processor, tasks: Sequence[Task], *, drain: bool = False
+) -> Supervisor:
     """Return the supervisor for `manage.py runworker`, with a process per queue and one for upkeep.
 
     A worker that serves the backup queue and is not draining also streams WAL, once a server needs that.
     """
-    import_children_code(queues)
-    children = [_queue_child(queue, concurrency, drain=drain) for queue in queues]
+    children = [_queue_child(queue, concurrency, processor, drain=drain) for queue in queues]
     if drain or Queue.BACKUP not in queues:
-        return Supervisor([*children, Child(UPKEEP, partial(_run_upkeep, None))], drain=drain)
+        return Supervisor([*children, Child(UPKEEP, partial(_run_upkeep, tasks, None))], drain=drain)
     wal = Child(WAL, _run_wal, demand=Demand())
-    return Supervisor([*children, Child(UPKEEP, partial(_run_upkeep, wal.demand)), wal])
+    return Supervisor([*children, Child(UPKEEP, partial(_run_upkeep, tasks, wal.demand)), wal])
 
 
-def import_children_code(queues: list[str]) -> None:
-    """Import what the children load by name, so that they share it and an upgrade cannot mix two versions."""
-    for path in (
-        *(kind.processor for kind in KINDS if kind.queue in queues),
-        *(path for path, _, _ in settings.UPKEEP_DUTIES),
-        *settings.NOTIFIED_TROUBLES,
-        *settings.PROBLEM_DETECTORS,
-        settings.AFTER_TRANSIENT_FAILURE,
-    ):
-        import_string(path)
-
-
-def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
+def _queue_child(queue: str, concurrency: int, processor: Processor, *, drain: bool) -> Child:
     liveness = Liveness()
 
     def run(identity: ProcessIdentity, predecessor: str | None, beat: Callable[[], None]) -> None:
         process = QueueProcess(
-            identity, drain=drain, predecessor=predecessor, on_job_count=liveness.set_running_jobs
+            identity, processor, drain=drain, predecessor=predecessor, on_job_count=liveness.set_running_jobs
         )
         process.run(beat)
 
@@ -269,14 +257,16 @@ def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
 
 
 def _run_upkeep(
-    wal: Demand | None, identity: ProcessIdentity, _: str | None, beat: Callable[[], None]
+    tasks: Sequence[Task],
+    wal: Demand | None,
+    identity: ProcessIdentity,
+    _: str | None,
+    beat: Callable[[], None],
 ) -> None:
-    tasks = (
-        [UpkeepTask("WAL process", partial(_request_wal, wal, identity), settings.POLL_SECONDS)]
-        if wal
-        else []
-    )
-    UpkeepProcess(identity, *tasks).run(beat)
+    fast_tasks = []
+    if wal:
+        fast_tasks = [UpkeepTask("WAL process", partial(_request_wal, wal, identity), settings.POLL_SECONDS)]
+    UpkeepProcess(identity, tasks, *fast_tasks).run(beat)
 
 
 def _request_wal(demand: Demand, identity: ProcessIdentity) -> None:

@@ -1,8 +1,8 @@
-"""The upkeep process, which runs the periodic maintenance tasks listed in UPKEEP_DUTIES.
+"""The upkeep process, which runs the periodic maintenance tasks.
 
-Each entry gives a dotted path, a group and an interval. Each group has its own thread, so that
-scheduling never waits for storages or other servers. The groups "fast" (the reaper, backups, base backups)
-and "planning" (drills, copies) therefore use only the metadata database.
+Each group of tasks has its own thread, so that scheduling never waits for storages or other servers. The
+groups "fast" (the reaper, backups, base backups) and "planning" (drills, copies) therefore use only the
+metadata database.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
 from django.conf import settings
 from django.db import connection
 from django.db.utils import Error
-from django.utils.module_loading import import_string
 
 from jobs.metadata.connections import (
     close_shared_connection,
@@ -56,9 +56,21 @@ EXIT_CHECK_SECONDS = 5.0
 log = logging.getLogger(__name__)
 
 
+class Task(NamedTuple):
+    """A maintenance task, the group whose thread runs it, and its interval in seconds."""
+
+    run: Callable[..., object]
+    group: str
+    interval: float
+
+    @property
+    def name(self) -> str:
+        return f"{self.run.__module__}.{self.run.__name__}"
+
+
 @dataclass
 class UpkeepTask:
-    """A periodic maintenance task. `interval` is in seconds and `due` is a monotonic time."""
+    """A task in its loop. `interval` is in seconds and `due` is a monotonic time."""
 
     name: str
     run: Callable[[], object]
@@ -197,14 +209,16 @@ class UpkeepProcess:
     `fast_tasks` are added to the fast group.
     """
 
-    def __init__(self, identity: ProcessIdentity, *fast_tasks: UpkeepTask) -> None:
+    def __init__(
+        self, identity: ProcessIdentity, maintenance: Sequence[Task], *fast_tasks: UpkeepTask
+    ) -> None:
         self.identity = identity
         record_heartbeat = partial(registry.record_heartbeat, identity)
         heartbeat = UpkeepTask("heartbeat", record_heartbeat, settings.HEARTBEAT_SECONDS)
         exits = UpkeepTask("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
         groups = {"fast": [heartbeat, exits, *fast_tasks]}
-        for path, group, interval in settings.UPKEEP_DUTIES:
-            groups.setdefault(group, []).append(UpkeepTask(path, import_string(path), float(interval)))
+        for task in maintenance:
+            groups.setdefault(task.group, []).append(UpkeepTask(task.name, task.run, task.interval))
         slots = threading.BoundedSemaphore(CONNECTION_SLOTS)
         loops: dict[str, TaskLoop] = {}
         for number, (group, tasks) in enumerate(groups.items()):

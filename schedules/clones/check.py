@@ -11,17 +11,17 @@ from django.contrib.auth.models import User
 from jobs.access.roles import Role, require_all_databases, require_role
 from jobs.backup.enqueue import primary_storage
 from jobs.catalog.storages import optional_default_storage, stored_keys_for
-from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.connections.conninfo import conninfo_for, parse_connection
+from jobs.connections.metadata_database import reject_own_database, run_directly
 from jobs.databases.editing import CONNECTION, SECRETS, TUNNEL, read_secret
-from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.databases.registration import interactive_session
 from jobs.errors import InvalidValue, as_invalid_value
 from jobs.models import Database, Storage
 from jobs.repair.checks.rules import require_consistent
 from jobs.requests.repair import read_repair_choices
 from jobs.restore.enqueue import refuse_protected, require_visible
-from jobs.restore.same_database import is_same_database
 from jobs.runtime.request_limits import inspection_limit, work_directory
+from jobs.target.same_database import is_same_database
 from pgbr.crypto import age
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.tls import validate_pem

@@ -94,7 +94,7 @@ def _enqueue(schedule: Schedule, backup: BackupJob) -> UUID:
     """Enqueue the job even if it cannot run. It then fails with the reason, which is shown and notified."""
     link = {"schedule_id": str(schedule.id)}
     payload: dict[str, Any] = {
-        "mode": REFRESH,
+        "mode": REFRESH.mode,
         "flags": link,  # The history row keeps the flags.
         "schedule_name": schedule.name,
         "source_database_id": str(schedule.database_id),
@@ -110,6 +110,6 @@ def _enqueue(schedule: Schedule, backup: BackupJob) -> UUID:
         conninfo = rules.require_refreshable(schedule)
         payload["target_name"] = conninfo.dbname
         needs |= need_columns([target_need(schedule.user_id, conninfo, conninfo.dbname)])
-    job_id = enqueue(Queue.RESTORE, schedule.user_id, payload, **needs)
+    job_id = enqueue(Queue.RESTORE, schedule.user_id, payload, kind=REFRESH, **needs)
     Schedule.objects.filter(id=schedule.id).update(refresh_id=job_id)
     return job_id

@@ -16,7 +16,7 @@ from django.db.utils import Error
 
 from jobs.catalog.artifact import BackupFile
 from jobs.catalog.encryption import needs_private_key
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.kinds import REFRESH
 from jobs.models import RestoreJob
@@ -27,13 +27,13 @@ from jobs.restore.processor import PreparedRestore, RestoreSource, open_source, 
 from jobs.restore.refresh.script import parse_script
 from jobs.restore.refresh.steps import FLAGS, as_refresh
 from jobs.restore.request import RestoreRequest, load_backup
-from jobs.restore.same_database import is_same_database
 from jobs.restore.scrubbed_target import unscrubbed_by_address
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed, Outcome
 from jobs.target.destination import save_history
 from jobs.target.lock import TargetLock
+from jobs.target.same_database import is_same_database
 from jobs.undo import operations
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
@@ -169,7 +169,7 @@ def _drop_older_copies(row: RestoreJob, control: JobControl) -> Iterator[str]:
     One that no refresh has made, such as the original staging database, cannot be made again. It is kept for
     as long as that of a restore.
     """
-    refreshes = RestoreJob.objects.filter(mode=REFRESH, database=row.database_id, target_name=row.target_name)
+    refreshes = RestoreJob.objects.filter(kind=REFRESH, database=row.database_id, target_name=row.target_name)
     older = refreshes.filter(flags=row.flags, created_at__lt=row.created_at, kept_name__isnull=False)
     is_replaceable = Exists(refreshes.filter(scrubbed_oid=OuterRef("kept_oid")))
     originals = older.filter(~is_replaceable, kept_until=None)
@@ -219,7 +219,7 @@ def _last_record(loader: ArchiveLoader, schedule: Schedule, loaded: Columns) -> 
     stored = schedule.refresh_columns or {}
     if "known" in stored:
         return ColumnRecord(stored["sql"], stored["known"], stored["new"])
-    earlier = RestoreJob.objects.filter(mode=REFRESH, flags__schedule_id=str(schedule.id), status="completed")
+    earlier = RestoreJob.objects.filter(kind=REFRESH, flags__schedule_id=str(schedule.id), status="completed")
     if loader.control.retry_on_outage(earlier.exists):
         return None
     return ColumnRecord(schedule.refresh_sql, loaded)

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 from django.contrib.auth.models import User
 
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, visible_to
-from jobs.databases.conninfo import conninfo_for, server_facts
+from jobs.connections.conninfo import conninfo_for, server_facts
 from jobs.databases.lookup import find_database
 from jobs.errors import InvalidValue, ServiceError, as_invalid_value
 from jobs.models import Database
-from jobs.restore.protection import protected_by_address
 from jobs.restore.refresh.script import clean_script, script_warnings
+from jobs.target.protection import protected_by_address
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo

@@ -14,9 +14,10 @@ from django.db import connection
 from django.db.models import Case, Count, Exists, F, Max, Min, OuterRef, Q, QuerySet, When
 
 from jobs.access.roles import visible_to
-from jobs.backup.offsite import is_offsite, is_remote
+from jobs.catalog.offsite import is_offsite, is_remote
+from jobs.kinds import DRILLS
 from jobs.models import BackupCopy, BackupJob, Database, RestoreJob, Storage
-from jobs.models.history import BASE_BACKUPS, DRILL, Status
+from jobs.models.history import BASE_BACKUPS, Status
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import ENCRYPTED, CopyState
 from schedules import cron
@@ -176,7 +177,7 @@ def _count_missed(skip: SkippedSlot, period: Period) -> int:
 
 def drills_in(user: User, period: Period) -> Iterator[tuple[Subject, Drill]]:
     """Yield the drills that ended in the period, oldest first, with the subject of the tested backup."""
-    drills: QuerySet[Any] = visible_to(user, RestoreJob.objects.filter(_ended_in(period), mode=DRILL))
+    drills: QuerySet[Any] = visible_to(user, RestoreJob.objects.filter(_ended_in(period), kind__in=DRILLS))
     rows = drills.order_by("completed_at", "id").values_list(
         "id", "backup_id", "completed_at", "proof", "restore_seconds", "user_id", "database_id",
         "database_name", "target_name", "source_name", "recovery__server_id", "backup__database_id",

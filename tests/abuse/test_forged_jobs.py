@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from django.db import connection
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
@@ -61,7 +62,7 @@ def test_malformed_job_payload_fails_the_job_and_pages_still_render(ada: Belongi
     for page in [*lists, *pages]:
         assert ada.client.get(page).status_code == 200, page
     for claimed in claim(queue, len(forged), "w"):
-        in_a_thread(JobRun(claimed).run)
+        in_a_thread(JobRun(claimed, KindProcessor()).run)
     close_shared_connection()
     for name, job in forged.items():
         row: Any = HISTORY[queue]._default_manager.get(pk=job.pk)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.access.secrets import encrypt
 from jobs.catalog.uploads.store import receive_upload
 from jobs.metadata.connections import close_shared_connection
@@ -78,7 +79,7 @@ def run(by: User, queue: str, payload: Any) -> Any:
     """Run a forged job and return its history row."""
     job = QueuedJob.objects.create(id=uuid.uuid4(), user=by, queue=queue, payload=payload)
     for claimed in claim(queue, 10, "w"):
-        in_a_thread(JobRun(claimed).run)
+        in_a_thread(JobRun(claimed, KindProcessor()).run)
     close_shared_connection()
     row: Any = HISTORY[queue]._default_manager.get(pk=job.pk)
     queued = QueuedJob.objects.get(pk=job.pk)

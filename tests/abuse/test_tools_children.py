@@ -14,8 +14,8 @@ import psycopg
 import pytest
 from django.conf import settings
 
+from jobs.connections.conninfo import set_connection
 from jobs.databases import discovery, registration
-from jobs.databases.conninfo import set_connection
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database
 from pgbr.postgres.client.programs import parent

@@ -10,6 +10,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob, RestoreJob, Storage, WorkerProcess
 from jobs.queue.claim import claim
 from jobs.runtime.interface import JobFailed
@@ -106,11 +107,11 @@ def test_job_error_with_line_breaks_cannot_forge_worker_log_lines(
     def fails(*_: object) -> None:
         raise JobFailed(NASTY)
 
-    monkeypatch.setattr("jobs.worker.runner.processor_for", fails)
+    monkeypatch.setattr(KindProcessor, "work", fails)
     enqueue()
     (claimed,) = claim("backup", 1, NASTY)
     with caplog.at_level(logging.INFO):
-        in_a_thread(JobRun(claimed).run)
+        in_a_thread(JobRun(claimed, KindProcessor()).run)
     lines = [KeyValueFormatter("%(message)s").format(record) for record in caplog.records]
     assert any(FORGED in line for line in lines)
     assert hostile("".join(lines)) == set()

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.models import QueuedJob
 from jobs.queue import cancel
 from jobs.queue.claim import claim
@@ -24,7 +25,7 @@ ROUNDS = 3
 
 @pytest.fixture
 def process() -> QueueProcess:
-    return QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
+    return QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1), KindProcessor())
 
 
 def send_notifies(*notes: tuple[str, str]) -> None:
@@ -42,7 +43,7 @@ def claim_as_running(process: QueueProcess, job: QueuedJob) -> JobRun:
     """Claim the job and register it as running in `process`."""
     (claimed,) = claim("backup", 1, process.identity.name)
     assert claimed.id == job.id
-    process.running[claimed.claim_id] = JobRun(claimed)
+    process.running[claimed.claim_id] = JobRun(claimed, KindProcessor())
     return process.running[claimed.claim_id]
 
 

@@ -7,6 +7,7 @@ import threading
 import pytest
 from django.db import connection
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.metadata.connections import shared_connection
 from jobs.models import RestoreJob
 from jobs.queue.claim import claim
@@ -37,7 +38,7 @@ def test_hung_restore_target_does_not_block_the_workers_shared_metadata_connecti
         url = f"postgresql://u:p@127.0.0.1:{server.port}/x?sslmode=disable"
         job_id = restores.order(restores.backups.register(url), backup, "existing", "x")
         (claimed,) = claim("restore", 1, "w")
-        run = JobRun(claimed)
+        run = JobRun(claimed, KindProcessor())
         working = threading.Thread(target=run.run)
         working.start()
         until(lambda: server.hung.is_set() or not working.is_alive(), "it is silent")

@@ -10,6 +10,8 @@ from django.db.models.sql import Query
 from django.test.utils import CaptureQueriesContext
 
 from bench import crowd
+from dashboard.wiring.handlers import KindProcessor
+from dashboard.wiring.upkeep import TASKS
 from jobs.metadata.connections import close_spare_connection
 from jobs.worker import queue_process, upkeep
 from jobs.worker.registry import ProcessIdentity
@@ -78,7 +80,7 @@ def run_a_minute(clock, steps):
 
 @pytest.mark.django_db(transaction=True)
 def test_idle_upkeep_stays_within_its_limit_and_opens_no_connection(clock, monkeypatch):
-    process = upkeep.UpkeepProcess(ProcessIdentity("upkeep", "upkeep"))
+    process = upkeep.UpkeepProcess(ProcessIdentity("upkeep", "upkeep"), TASKS)
     with ThreadPoolExecutor(1) as slow_thread:
         steps = []
         for loop in process.loops:
@@ -97,7 +99,7 @@ def test_idle_upkeep_stays_within_its_limit_and_opens_no_connection(clock, monke
 
 @pytest.mark.django_db(transaction=True)
 def test_an_idle_queue_stays_within_its_limit(clock, monkeypatch):
-    process = queue_process.QueueProcess(ProcessIdentity("backup", "backup", 5))
+    process = queue_process.QueueProcess(ProcessIdentity("backup", "backup", 5), KindProcessor())
     try:
         run_a_minute(clock, [process.run_once])
         statements = count_calls(monkeypatch, psycopg.ClientCursor, "execute")

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.models import BackupJob, PitrServer, WalGap
 from jobs.pitr.windows import windows_of
 from tests import servers

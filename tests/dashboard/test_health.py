@@ -5,7 +5,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.db import connection
 from django.db.models.functions import Now
@@ -13,13 +12,14 @@ from django.test import Client
 
 from jobs.catalog.storages import default_storage
 from jobs.models import BackupJob, Storage, WorkerProcess
+from jobs.models.base import Queue
 from schedules.models import Schedule
 from tests.dashboard.pages.conftest import Belongings
 
 
 @pytest.fixture
 def workers(db: None) -> None:
-    for queue in settings.PROCESSORS:
+    for queue in Queue.values:
         WorkerProcess.objects.create(name=queue, host="h", pid=1, role=queue, concurrency=5)
 
 

@@ -9,7 +9,7 @@ from dashboard.resources.databases import DATABASES
 from dashboard.resources.pitr import PITR
 from dashboard.resources.schedules import SCHEDULES
 from dashboard.resources.storages import STORAGES
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import InvalidValue
 from jobs.models import ActivityEvent, Database, PitrServer, Storage
 from schedules import services

@@ -3,7 +3,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from django.conf import settings
 from django.http import HttpRequest
 from django.test import Client
 from django.views.defaults import permission_denied, server_error
@@ -11,6 +10,7 @@ from django.views.defaults import permission_denied, server_error
 from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.access.roles import Role, set_role
 from jobs.models import BackupJob, Database, QueuedJob, WorkerProcess
+from jobs.models.base import Queue
 from tests.dashboard.markup import INLINE
 from tests.dashboard.pages.conftest import Belongings
 
@@ -25,7 +25,7 @@ def test_django_app_index_page_redirects_to_the_overview(root: Client) -> None:
 
 def test_overview_warns_when_no_worker_runs(ada: Belongings) -> None:
     assert "No worker is running" in ada.client.get("/admin/").content.decode()
-    for queue in settings.PROCESSORS:
+    for queue in Queue.values:
         WorkerProcess.objects.create(name=queue, host="h", pid=1, role=queue, concurrency=5)
     page = ada.client.get("/admin/").content.decode()
     assert "No worker is running" not in page

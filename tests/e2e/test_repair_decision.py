@@ -5,8 +5,8 @@ import pytest
 from django.contrib.auth.models import User
 from playwright.sync_api import expect
 
+from jobs.alarms.recent import recent_incidents
 from jobs.databases.registration import register
-from jobs.guide.evidence import recent_incidents
 from jobs.pitr.setup.enable import PitrSettings, enable
 from jobs.pitr.windows import windows_of
 from tests.e2e.flows import PATIENCE, backed_up, preview_selection, see_completed, see_preview, shot

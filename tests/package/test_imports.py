@@ -7,18 +7,21 @@ import sys
 
 import pytest
 
+from dashboard.wiring.handlers import HANDLERS
 from jobs import services
-from jobs.kinds import KINDS
 from tests.workers import CHECKOUT, process_environment
 
 pytestmark = pytest.mark.slow
 
 LIGHT_COMMANDS = ("list_backups", "list_jobs", "list_tokens", "enqueue_backup", "pin_backup")
 HEAVY_PACKAGES = {
-    *(f"jobs.{name}" for name in ("drill", "health", "migrate", "repair", "requests", "restore", "undo")),
-    *("dashboard.pages", "argcomplete", "botocore", "ninja"),
+    *(
+        f"jobs.{name}"
+        for name in ("drill", "guide", "migrate", "repair", "requests", "restore", "target", "undo")
+    ),
+    *("dashboard.health", "dashboard.pages", "argcomplete", "botocore", "ninja"),
 }
-MAX_MODULES = 240  # of pgbr's own packages
+MAX_MODULES = 245  # of pgbr's own packages
 OWN_PACKAGES = ("pgbr.", "jobs.", "schedules.", "dashboard.")
 
 
@@ -40,14 +43,15 @@ def test_light_commands_do_not_import_the_code_that_runs_jobs():
 
 def test_web_server_imports_every_service_at_startup():
     needed = {getattr(services, name).__module__ for name in services.__all__}
+    needed |= {"dashboard.wiring.handlers", "schedules.prune.task"}
 
     assert needed - modules_after("import pgbr.wsgi") == set()
 
 
 def test_worker_imports_every_processor_before_it_forks():
-    needed = {kind.processor.rpartition(".")[0] for kind in KINDS} | {"jobs.worker.wal_process"}
-    code = "from jobs.worker import supervisor\nsupervisor.create_supervisor(supervisor.Queue.values, 1)"
-    loaded = modules_after(code)
+    needed = {type(handler.processor).__module__ for handler in HANDLERS.values()}
+    needed |= {"jobs.worker.wal_process", "schedules.reruns", "schedules.prune.task"}
+    loaded = modules_after("import dashboard.management.commands.runworker")
 
     assert needed - loaded == set()
     assert "dashboard.pages" not in loaded

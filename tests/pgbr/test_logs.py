@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
+from jobs import kinds
 from jobs.queue.job import subject_fields
 from pgbr import env
 from pgbr.logs import JsonFormatter, KeyValueFormatter, build_config, notice
@@ -123,16 +124,16 @@ def test_stderr_notice_is_plain_text_or_json_according_to_log_format(
 
 
 @pytest.mark.parametrize(
-    ("queue", "payload", "expected"),
+    ("kind", "payload", "expected"),
     [
-        ("backup", {"pitr_server_id": "1", "database_name": "a"}, {"kind": "base_backup", "database": "a"}),
-        ("restore", {"pitr_server_id": "1", "target_name": "b"}, {"kind": "recovery", "target": "b"}),
-        ("restore", {"pitr_server_id": "1", "mode": "drill"}, {"kind": "drill"}),
-        ("backup", {"database_name": ["a"], "source_size": "1"}, {"kind": "backup"}),
-        ("migration", [], {"kind": "migration"}),
+        (kinds.BASE_BACKUP, {"database_name": "a"}, {"kind": "base_backup", "database": "a"}),
+        (kinds.RECOVERY, {"target_name": "b"}, {"kind": "recovery", "target": "b"}),
+        (kinds.RECOVERY_DRILL, {"mode": "drill"}, {"kind": "drill"}),
+        (kinds.BACKUP, {"database_name": ["a"], "source_size": "1"}, {"kind": "backup"}),
+        (kinds.MIGRATION, [], {"kind": "migration"}),
     ],
 )
 def test_job_log_fields_are_derived_from_valid_and_malformed_payloads(
-    queue: str, payload: Any, expected: dict[str, str]
+    kind: kinds.JobKind, payload: Any, expected: dict[str, str]
 ) -> None:
-    assert {name: value for name, value in subject_fields(queue, payload).items() if value} == expected
+    assert {name: value for name, value in subject_fields(kind, payload).items() if value} == expected

@@ -12,8 +12,9 @@ from django.urls import reverse
 from pytest_django.fixtures import Settings
 
 from dashboard.health.doctor.run import check_problems
-from jobs.databases import metadata_database, registration
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections import metadata_database
+from jobs.connections.conninfo import conninfo_for
+from jobs.databases import registration
 from jobs.errors import Forbidden
 from jobs.models import BackupCopy, Database
 from jobs.runtime.finding import Level

@@ -13,8 +13,8 @@ from django.db import connection, connections
 from django.db.models.functions import Now
 
 from jobs.access.secrets import encrypt
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import discovery
-from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
 from pgbr.postgres.introspect.databases import ListedDatabase
 from pgbr.postgres.servers.free_port import free_port

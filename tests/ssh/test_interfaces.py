@@ -17,7 +17,7 @@ from django.test import Client
 from dashboard.config.export import export_account
 from dashboard.health.doctor.connectivity import check_servers
 from dashboard.resources.databases import DATABASES
-from jobs.databases.conninfo import conninfo_for, set_connection, tunnel_key_line
+from jobs.connections.conninfo import conninfo_for, set_connection, tunnel_key_line
 from jobs.databases.registration import register
 from jobs.errors import Forbidden, InvalidValue
 from jobs.models import ActivityEvent, Database

@@ -12,13 +12,13 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from jobs.access.secrets import decrypt
-from jobs.backup.offsite import _database_hosts
+from jobs.catalog.offsite import _database_hosts
+from jobs.connections.conninfo import conninfo_for, parse_connection, set_connection
 from jobs.databases import admission_rules, discovery
-from jobs.databases.conninfo import conninfo_for, parse_connection, set_connection
 from jobs.databases.registration import register
 from jobs.models import Database
 from jobs.pitr.servers import addresses_of
-from jobs.restore.protection import protected_by_address
+from jobs.target.protection import protected_by_address
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util import metadata_guard

@@ -16,8 +16,8 @@ import psycopg
 import pytest
 
 from dashboard.health.doctor.connectivity import check_ssh_client
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import discovery
-from jobs.databases.conninfo import conninfo_for
 from jobs.databases.registration import check_connection, register
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, Database, RestoreJob

@@ -1,130 +1,65 @@
-"""The problems listed on the Overview: the shared list, and those of the user's databases and channels.
-
-Data that other parts of the page have already loaded is passed in rather than queried again.
-"""
+"""The problems of databases: their backups, client tools, recent changes and auto-discovery."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Iterator
 from typing import Any
 from uuid import UUID
 
-from django.conf import settings
-from django.contrib.auth.models import User
 from django.db.models import F, QuerySet
 
 from dashboard.health import problem_kinds as kinds
-from dashboard.health.database_rows import DatabaseRow
+from dashboard.health.database_rows import DatabaseRow, database_rows, recent_changes
+from dashboard.health.detectors.lost import loss_problems
 from dashboard.health.problem_kinds import ProblemKind
-from dashboard.health.problems import (
-    Problem,
-    Scope,
-    WorkerState,
-    admin_path,
-    find_problems,
-)
-from dashboard.health.server_problems import tie_to_databases
-from dashboard.monitoring import queries
-from jobs.access.roles import owner_label
-from jobs.backup.offsite import offsite_gaps
-from jobs.models import Database, NotificationTarget
-from jobs.notifications.channel_settings import with_last_error
-from jobs.services import visible_to
+from dashboard.health.problems import Problem, Scope, admin_path
+from jobs.catalog.offsite import offsite_gaps
+from jobs.models import Database
 from jobs.switch_over.replacement import Move, moves_into
 from pgbr.invocation import command
 from pgbr.postgres.client.programs.binaries import INSTALLABLE, install_advice
 from pgbr.postgres.dump.scope import Coverage
-from schedules.models import Schedule
-from schedules.pings import HAS_PING_URL
 
-ASK_SUPERUSER_ADVICE = "Ask a pgbr superuser, who can see the error and fix it."
 TARGET_HINT = "A database that only receives copies can be marked “Only a target” in its settings."
 
 
-def overview_problems(user: User, scope: Scope, rows: Sequence[DatabaseRow]) -> list[Problem]:
-    """Return all problems visible to the user, likely root causes first. `scope` is the user's."""
-    moves = _pending_moves(user, rows)
-    replacements = {move.source.pk: move for move in moves if move.target.added_for_restore}
-    shared = list(tie_to_databases(_without_repetitions(find_problems(scope), rows), scope, replacements))
-    found = [
-        *map(_not_switched, replacements.values()),
-        *shared,
-        *client_tool_problems(rows, scope.workers),
-        *_backup_problems(rows, shared, moves),
-        *damage_problems(rows),
-        *drill_problems(rows),
-        *discovery_problems(user),
-        *offsite_problems(rows),
-        *notification_problems(user, rows),
-    ]
-    owners = _owner_labels(user, rows, found)
-    return [
-        replace(
-            _for_viewer(one, scope),
-            owner=owners.get(one.user_id, ""),
-            url=settings.BASE_PATH + one.url,
-            fix_url=one.fix_url and settings.BASE_PATH + one.fix_url,
-        )
-        for one in found
-    ]
+def pending_moves(scope: Scope) -> list[Move]:
+    """Return the restores that may await Switch over, oldest first. Use it with `Scope.load`.
 
-
-def _pending_moves(user: User, rows: Iterable[DatabaseRow]) -> list[Move]:
-    """Return the restores that may await Switch over, oldest first. One into a known target is a copy."""
+    A restore into a known target is a copy.
+    """
     ids = set()
-    for row in rows:
+    for row in scope.load(database_rows):
         if row.database.added_for_restore or (row.good is None and not row.is_target):
             ids.add(row.database.pk)
-    return moves_into(ids, user)[::-1]
+    return moves_into(ids, scope.viewer)[::-1]
 
 
-def _backup_problems(
-    rows: Sequence[DatabaseRow], shared: Iterable[Problem], moves: Iterable[Move]
-) -> Iterable[Problem]:
-    """Return the databases' problems. Skip those that `shared` reports as lost, unless they are failing."""
-    lost = {problem.about[0] for problem in shared if problem.kind is kinds.NO_SURVIVOR}
-    to_check = [row for row in rows if row.database.pk not in lost or row.is_failing]
-    return database_problems(to_check, {move.target.pk: move for move in moves})
+def replacements(scope: Scope) -> dict[UUID, Move]:
+    """Return the newest restore on a new server of each database that awaits Switch over."""
+    return {move.source.pk: move for move in scope.load(pending_moves) if move.target.added_for_restore}
 
 
-def _owner_labels(user: User, rows: Sequence[DatabaseRow], found: Iterable[Problem]) -> dict[int | None, str]:
-    """Return the labels of the problems' owners by user id. The viewer's own label is empty."""
-    owners: dict[int | None, str] = {row.database.user_id: row.owner for row in rows}
-    owners[user.pk] = ""
-    owner_ids = {problem.user_id for problem in found if problem.user_id}
-    for other in User.objects.filter(pk__in=owner_ids - owners.keys()):
-        owners[other.pk] = owner_label(other)
-    return owners
+def switch_problems(scope: Scope) -> Iterator[Problem]:
+    return map(_not_switched, replacements(scope).values())
 
 
-def _without_repetitions(problems: Iterable[Problem], rows: Sequence[DatabaseRow]) -> Iterator[Problem]:
-    """Leave out a schedule's failed run or drill if it is reported for its database."""
-    reported = {
-        kinds.SCHEDULE_FAILING: {row.database.pk for row in rows if row.is_failing},
-        kinds.SCHEDULE_DRILL_FAILED: {row.failed_drill.id for row in rows if row.failed_drill},
-    }
-    return (one for one in problems if reported.get(one.kind, set()).isdisjoint(one.about))
+def change_problems(scope: Scope) -> Iterator[Problem]:
+    for database, incident in scope.load(recent_changes):
+        if incident.is_open:
+            url, detail = admin_path("jobs/database", database.pk), f"Recent change: {incident}."
+            yield Problem(kinds.DATA_CHANGED, database.name, url, detail, incident.time)
 
 
-def _for_viewer(problem: Problem, scope: Scope) -> Problem:
-    """Mark the default storage, and hide an instance-wide storage's error, which may have a path or a key."""
-    if "storage" not in problem.facts or problem.user_id is not None:
-        return problem
-    default = queries.pick_default_storage(scope.storages)
-    if default and problem.url == admin_path("jobs/storage", default.pk):
-        problem = replace(problem, label=f"{problem.name} (the default storage)")
-    return problem if scope.is_superuser else replace(problem, detail="", remedy=ASK_SUPERUSER_ADVICE)
-
-
-def client_tool_problems(rows: Iterable[DatabaseRow], processes: Iterable[WorkerState]) -> Iterator[Problem]:
+def client_tool_problems(scope: Scope) -> Iterator[Problem]:
     """Yield a problem for each database that is too new for every live worker's client tools.
 
     A version that pgbr can install is reported only once the database's backups fail. Nothing is reported
     unless a live backup worker has tools.
     """
-    newest = max((one.newest_tools for one in processes if one.is_live and one.role == "backup"), default=0)
-    for row in rows:
+    workers = [one for one in scope.workers if one.is_live and one.role == "backup"]
+    newest = max((one.newest_tools for one in workers), default=0)
+    for row in scope.load(database_rows):
         major = row.version_num // 10000 if isinstance(row.version_num, int) else 0
         # The first backup installs a missing version, so that is a problem only once a backup has failed.
         installs_itself = major in INSTALLABLE and not row.is_failing
@@ -134,9 +69,13 @@ def client_tool_problems(rows: Iterable[DatabaseRow], processes: Iterable[Worker
         yield _item(kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=install_advice(major))
 
 
-def database_problems(rows: Iterable[DatabaseRow], moves: Mapping[UUID, Move]) -> Iterator[Problem]:
+def backup_problems(scope: Scope) -> Iterator[Problem]:
     """Yield problems for databases with no URL, a failed run, or missing backups or schedules."""
-    for row in rows:
+    moves = {move.target.pk: move for move in scope.load(pending_moves)}
+    lost = {one.about[0] for one in scope.load(loss_problems) if one.kind is kinds.NO_SURVIVOR}
+    for row in scope.load(database_rows):
+        if row.database.pk in lost and not row.is_failing:
+            continue
         backup_url = f"/admin/jobs/database/{row.database.pk}/backup/"
         schedule_url = f"/admin/schedules/schedule/add/?database={row.database.pk}"
         if not row.has_url:
@@ -185,25 +124,20 @@ def _switch_advice(move: Move) -> dict[str, Any]:
     }
 
 
-def damage_problems(rows: Iterable[DatabaseRow]) -> Iterator[Problem]:
-    """Yield a problem for each database whose newest backup has no intact copy."""
-    for row in rows:
+def latest_backup_problems(scope: Scope) -> Iterator[Problem]:
+    """Yield a problem if a database's newest backup has no intact copy, or its last drill failed."""
+    for row in scope.load(database_rows):
         if row.damaged is not None:
             url = admin_path("jobs/backupjob", row.damaged.id)
             yield _item(kinds.BACKUP_CORRUPT, row, url, detail=row.damaged.error)
-
-
-def drill_problems(rows: Iterable[DatabaseRow]) -> Iterator[Problem]:
-    """Yield a problem for each database whose most recently tested backup failed its drill."""
-    for row in rows:
         if row.failed_drill is not None:
             url = admin_path("jobs/backupjob", row.failed_drill.id)
             yield _item(kinds.BACKUP_FAILED_DRILL, row, url, since=row.failed_drill.completed_at)
 
 
-def discovery_problems(user: User) -> Iterator[Problem]:
+def discovery_problems(scope: Scope) -> Iterator[Problem]:
     """Yield problems found by database auto-discovery: vanished databases and scan errors."""
-    visible = visible_to(user, Database.objects.filter(watch=True, watched__isnull=False))
+    visible = scope.visible(Database.objects.filter(watch=True, watched__isnull=False))
     for database in _with_discovery_results(visible).order_by("name"):
         url = admin_path("jobs/database", database.pk)
         owner, since = database.user_id, database.watched_at
@@ -229,8 +163,9 @@ def _json_strings(value: Any) -> list[str]:
     return [str(one[0]) if isinstance(one, list) and one else str(one) for one in items]
 
 
-def offsite_problems(rows: Iterable[DatabaseRow]) -> Iterator[Problem]:
+def offsite_problems(scope: Scope) -> Iterator[Problem]:
     """Yield a problem for each database whose newest good backup has no off-site copy."""
+    rows = scope.load(database_rows)
     newest = {row.good.id: row for row in rows if row.good is not None and not row.is_target}
     found = offsite_gaps(list(newest))
     for pk, row in newest.items():
@@ -238,27 +173,6 @@ def offsite_problems(rows: Iterable[DatabaseRow]) -> Iterator[Problem]:
             url = admin_path("jobs/backupjob", pk)
             place, advice = found[pk]
             yield _item(kinds.NO_OFFSITE_COPY, row, url, detail=f"Stored {place}", remedy=advice)
-
-
-def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[Problem]:
-    """Yield problems with notifications.
-
-    These are targets whose latest delivery failed, and the absence of any tested target when no external
-    monitoring is configured either.
-    """
-    targets = with_last_error(NotificationTarget.objects.filter(user=user, enabled=True))
-    for target in targets:
-        if target.trouble:
-            url = admin_path("jobs/notificationtarget", target.pk)
-            yield Problem(kinds.NOTIFICATION_FAILED, target.name, url, target.trouble)
-    tested = any(target.proven_at for target in targets)
-    owns = any(not row.owner for row in rows)
-    monitored = Schedule.objects.filter(HAS_PING_URL, user=user)
-    if owns and not (tested or settings.METRICS_TOKEN or monitored.exists()):
-        url = "/admin/jobs/notificationtarget/"
-        detail = "There is no tested notification channel."
-        advice = f"Add one with `{command('channel add NAME --address ADDRESS --test')}`."
-        yield Problem(kinds.NO_NOTIFICATIONS, "Nobody", url, detail, doctor_advice=advice, fix_url=url)
 
 
 def _item(kind: ProblemKind, row: DatabaseRow, url: str | None = None, **more: Any) -> Problem:

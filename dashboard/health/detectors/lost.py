@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
 
 from django.db.models import Exists, OuterRef, QuerySet
 
@@ -28,10 +27,11 @@ def databases_without_survivor() -> QuerySet[Database]:
     return affected.filter(Exists(dumps), ~Exists(dumps.filter(has_survivor()))).order_by("name")
 
 
-def loss_problems(scope: Scope) -> Iterator[Problem]:
-    """Yield a problem for each storage on an unseen host, and each database with no surviving backup."""
+def loss_problems(scope: Scope) -> list[Problem]:
+    """Return a problem for each storage on an unseen host, and each database with no surviving backup."""
     if all(map(storage_counts, scope.all_storages)):
-        return
+        return []
+    found = []
     copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
     unseen = [storage.pk for storage in scope.storages if is_unseen(storage)]
     for storage in Storage.objects.filter(Exists(copies), pk__in=unseen).order_by("name"):
@@ -42,9 +42,11 @@ def loss_problems(scope: Scope) -> Iterator[Problem]:
         )
         declare = f"{command('storage declare-lost')} --host {shlex.quote(host)}"
         remedy = f"Start a worker there. If the host is gone, run `{declare}`."
-        yield storage_problem(kinds.HOST_UNSEEN, storage, detail, since=storage.seen_at, remedy=remedy)
+        found += [storage_problem(kinds.HOST_UNSEEN, storage, detail, since=storage.seen_at, remedy=remedy)]
     for row in scope.visible(databases_without_survivor()).only("name", "user_id"):
-        yield Problem(
+        problem = Problem(
             kinds.NO_SURVIVOR, row.name, admin_path("jobs/database", row.pk), f"Its backups are {UNCOUNTED}.",
             key=str(row.pk), facts={"database": row.name}, user_id=row.user_id, about=(row.pk,),
         )  # fmt: skip
+        found.append(problem)
+    return found

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 from django.urls import reverse
 
 from dashboard.health.problem_kinds import SUSPECT_JOB
 from dashboard.health.problems import Problem, Scope, admin_path
-from jobs.models import PitrServer, RestoreJob
+from jobs.models import RestoreJob
 from jobs.models.history import BaseSafety
 from jobs.pitr.base_backup.suspect_jobs import suspect_jobs
-from jobs.pitr.servers import source_name
+from jobs.pitr.servers import recorded_server, source_name
 from pgbr.invocation import command
 
 UNSAFE = (
@@ -47,16 +47,15 @@ def suspect_job_problems(scope: Scope) -> Iterator[Problem]:
 
 def _repeat_command(row: RestoreJob, copy_name: str) -> str:
     """Return the command that recovers the state from which a job took its rows."""
-    recovery = row.recovery or {}
-    if recovery["before"]:
-        target = ["--before", recovery["before"]]
-    else:
-        at = datetime.fromisoformat(recovery["at"])
-        if row.repair and row.repair["transaction"]:  # A revert brings back the rows from before its commit.
+    record = row.recovery_record
+    target = ["--before", str(record.before)]
+    if record.at and not record.before:
+        at = record.at
+        if len(row.repair_record.transactions) == 1:  # A revert brings back the rows from before its commit.
             at -= timedelta(microseconds=1)
         target = ["--at", at.isoformat()]
-    server = PitrServer.objects.filter(pk=recovery["server_id"]).first()
-    name = source_name(server, row.database_name) if server else recovery["server"]
-    source = [name, *target, "--source-database", recovery["source_database"]]
+    server = recorded_server(record)
+    name = source_name(server, row.database_name) if server else record.server
+    source = [name, *target, "--source-database", record.source_database]
     arguments = [*source, "--into", row.database_name, "--as", copy_name]
     return f"{command('recover')} {shlex.join(arguments)}"

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from django.conf import settings
-
 from dashboard.health import problem_kinds as kinds
 from dashboard.health.problems import Problem, Scope, roles_without_worker
+from jobs.models.base import Queue
 from jobs.models.worker import UPKEEP
 
 WORKERS_PATH = "/admin/jobs/workerprocess/"
@@ -18,7 +17,7 @@ def worker_problems(scope: Scope) -> Iterator[Problem]:
 
     If no process is alive at all, yield a single problem instead.
     """
-    roles = [*settings.PROCESSORS, UPKEEP]
+    roles = [*Queue.values, UPKEEP]
     unserved = roles_without_worker(scope.workers, roles)
     seen = {one.role: one.heartbeat_at for one in sorted(scope.workers, key=lambda one: one.heartbeat_at)}
     if unserved == roles:

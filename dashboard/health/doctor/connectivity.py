@@ -29,8 +29,8 @@ from jobs.catalog.storages import (
     store_for,
     sync_from_settings,
 )
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database, Storage
 from jobs.models.storage import Origin
 from jobs.runtime.finding import Finding

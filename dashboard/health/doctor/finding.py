@@ -9,21 +9,16 @@ from dashboard.health.problems import Problem
 from jobs.runtime.finding import Finding, Level
 
 
-def check_result(subject: str, level: Level, message: str, remedy: str = "") -> Finding:
-    """Return the finding of the check `subject`. `remedy` is empty if the check passed."""
-    return Finding(level, subject, message, remedy)
-
-
 def ok(subject: str, message: str) -> Finding:
-    return check_result(subject, Level.OK, message)
+    return Finding(Level.OK, subject, message)
 
 
 def warning(subject: str, message: str, remedy: str) -> Finding:
-    return check_result(subject, Level.WARNING, message, remedy)
+    return Finding(Level.WARNING, subject, message, remedy)
 
 
 def failed(subject: str, message: str, remedy: str) -> Finding:
-    return check_result(subject, Level.FAILED, message, remedy)
+    return Finding(Level.FAILED, subject, message, remedy)
 
 
 def finding_of(problem: Problem) -> Finding:
@@ -42,4 +37,4 @@ def merge_findings(subject: str, found: Sequence[Finding], ok_message: str) -> F
         return ok(subject, ok_message)
     worst = max((Level(one.level) for one in found), key=list(Level).index)
     remedies = dict.fromkeys(one.remedy for one in found)
-    return check_result(subject, worst, " ".join(one.detail for one in found), " ".join(remedies))
+    return Finding(worst, subject, " ".join(one.detail for one in found), " ".join(remedies))

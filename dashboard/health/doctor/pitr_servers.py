@@ -7,8 +7,8 @@ from datetime import UTC
 
 from django.conf import settings
 
-from dashboard.health.detectors.pitr import problems_of
-from dashboard.health.doctor.finding import failed, merge_findings, warning
+from dashboard.health.doctor.finding import finding_of, merge_findings, warning
+from dashboard.health.pitr_problems import problems_of
 from jobs.models import PitrServer
 from jobs.pitr.drill_state import is_tested
 from jobs.pitr.recovery.replay_programs import check_pairing, stored_wal
@@ -27,10 +27,7 @@ def check_pitr() -> Iterator[Finding]:
         )
     for server in PitrServer.objects.all():
         subject = f"point-in-time recovery of {server.name!r}"
-        found = [
-            (warning if one.is_warning else failed)(subject, f"{one.title}. {one.detail}", one.remedy)
-            for one in problems_of(server)
-        ]
+        found = [finding_of(problem) for problem in problems_of(server)]
         for one in check_pairing(stored_wal(server, complete_bases(server).first())):
             found.append(warning(subject, f"{one.title}. {one.detail}", one.remedy))
         yield merge_findings(subject, found, "" if found else _describe(server))

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 
-from django.conf import settings
 from django.db import connection
 from django.db.utils import Error
-from django.utils.module_loading import import_string
 
+from dashboard.health.current import find_problems
 from dashboard.health.doctor import (
-    backups,
     bugs,
     connectivity,
     host,
@@ -20,11 +19,14 @@ from dashboard.health.doctor import (
     leftovers,
     mail,
     pitr_servers,
+    schedules,
+    sso,
     standby_dumps,
     workers,
 )
 from dashboard.health.doctor.finding import failed, finding_of, ok
-from dashboard.health.problems import Scope, find_problems
+from dashboard.health.problem_kinds import Severity
+from dashboard.health.problems import Scope
 from jobs.runtime.finding import Finding, Level
 from pgbr import __version__
 
@@ -51,23 +53,28 @@ def run_checks() -> Iterator[Finding]:
     yield from _run_check("workers", workers.check_workers)
     yield from _run_check("deletions", leftovers.check_leftovers)
     yield from _run_check("SSH client", connectivity.check_ssh_client)
+    tested = chain(
+        _run_check("storages", connectivity.check_storages),
+        _run_check("databases", lambda: connectivity.check_servers(tools)),
+    )
     reported = set()
-    for finding in _run_check("storages", connectivity.check_storages):
-        reported.add(finding.title)
+    for finding in tested:
+        if finding.level is not Level.OK:
+            reported.add(finding.title)
         yield finding
     yield from (one for one in _run_check("problems", check_problems) if one.title not in reported)
-    yield from _run_check(backups.SUBJECT, backups.check_latest_backups)
-    yield from _run_check("databases", lambda: connectivity.check_servers(tools))
     yield from _run_check("point-in-time recovery", pitr_servers.check_pitr)
     yield from _run_check(bugs.SUBJECT, bugs.check_pitr_sources)
     yield from _run_check(standby_dumps.SUBJECT, standby_dumps.check_history)
-    for path in settings.DOCTOR_CHECKS:
-        yield from _run_check(path, import_string(path))
+    yield from _run_check("schedules", schedules.check_schedules)
+    yield from _run_check(sso.SUBJECT, sso.check_sso)
 
 
 def check_problems() -> Iterator[Finding]:
-    """Yield the current problems, except those that another check covers."""
-    yield from (finding_of(problem) for problem in find_problems(Scope()) if problem.kind.check)
+    """Yield the current problems, except hints and those that a check of their own covers."""
+    for problem in find_problems(Scope()):
+        if problem.kind.check and problem.kind.level is not Severity.NOTE:
+            yield finding_of(problem)
 
 
 def _run_check(subject: str, check: Callable[[], Iterable[Finding]]) -> Iterator[Finding]:

@@ -7,7 +7,7 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from dashboard.health.detectors import schedules as problems
+from dashboard.health import schedule_problems as problems
 from dashboard.health.doctor.finding import failed, finding_of, merge_findings, warning
 from jobs.models import Storage
 from jobs.models.scope_queries import has_data

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from jobs.access.roles import team_of
 from jobs.access.secrets import decrypt
-from jobs.databases.conninfo import tunnel_key_line
+from jobs.connections.conninfo import tunnel_key_line
 from jobs.models import Database, Storage
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command

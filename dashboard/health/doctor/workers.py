@@ -47,8 +47,7 @@ def check_clock() -> Finding:
 
 def check_workers() -> Iterator[Finding]:
     for queue in Queue.values:
-        if queue in settings.PROCESSORS:
-            yield _check_queue(queue)
+        yield _check_queue(queue)
     yield _check_upkeep()
     yield from _check_stalled_jobs()
     for row in live_workers(UPKEEP).order_by("host", "pid"):
@@ -74,7 +73,7 @@ def _check_upkeep() -> Finding:
     if alive:
         return ok(UPKEEP, f"{alive} running")
     message = "No maintenance process is running, so schedules, stalled job recovery and cleanup are paused."
-    others = any(live_workers(queue).exists() for queue in settings.PROCESSORS)
+    others = any(live_workers(queue).exists() for queue in Queue.values)
     return (failed if others else warning)(UPKEEP, message, START_ADVICE)
 
 

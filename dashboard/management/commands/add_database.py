@@ -16,7 +16,7 @@ from dashboard.management.database_options import DatabaseCommand, format_facts
 from dashboard.management.secret_input import STDIN
 from dashboard.management.text import printable
 from dashboard.resources.databases import DATABASES
-from jobs.databases.conninfo import conninfo_for, tunnel_key_line
+from jobs.connections.conninfo import conninfo_for, tunnel_key_line
 from jobs.models import Database
 
 

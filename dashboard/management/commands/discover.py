@@ -13,8 +13,8 @@ from django.db import transaction
 from dashboard.management import text
 from dashboard.management.base import Refused, UserCommand, account_options
 from jobs.access.roles import Role, require_role
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import discovery
-from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
 from jobs.databases.lookup import find_database
 from jobs.models import Database

@@ -29,7 +29,7 @@ class Command(UserCommand):
         user = self.acting_user(options)
         row = find_repair(user, resolve_id(user, options["id"], queues=[RestoreJob.queue]))
         content = download_skipped(row, by=user)
-        result = (row.repair or {})["result"]
+        result = row.repair_record.result
         kept, total = result["skipped_kept"], sum(table["conflicts"] for table in result["tables"])
         if kept < total:
             self.print_notice(f"The {total:,} rows were too many to keep, so the file has only {kept:,}.")

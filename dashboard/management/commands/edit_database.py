@@ -14,8 +14,8 @@ from dashboard.management.commands.discover import warn_of_unscheduled
 from dashboard.management.database_options import DatabaseCommand, format_facts
 from dashboard.management.resource_command import RISK_OPTION, EditCommand
 from dashboard.resources.databases import DATABASES
+from jobs.connections.conninfo import tunnel_key_line
 from jobs.databases import editing
-from jobs.databases.conninfo import tunnel_key_line
 
 
 class Command(DatabaseCommand, EditCommand):

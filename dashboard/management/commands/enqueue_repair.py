@@ -31,8 +31,9 @@ from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
 from jobs.errors import NotFound
 from jobs.history.listing import JobView
+from jobs.kinds import PREVIEW
 from jobs.models import BackupJob, RestoreJob
-from jobs.models.history import PREVIEW, REPAIR, Status
+from jobs.models.history import Status
 from jobs.pitr.recovery.latest import is_latest
 from jobs.pitr.servers import find_server
 from jobs.repair.checks.permissions import find_repair
@@ -108,13 +109,13 @@ class Command(AcceptingCommand, RowsCommand):
             **given_repair_options(options, repair.OPTIONS),
         )
         order = self._build(choices, user, options)
-        if order.mode == REPAIR and options["yes"]:
+        if not order.is_preview and options["yes"]:
             if order.source.caveat and not order.preview_id:
                 self.print_notice(order.source.caveat)
-        elif order.mode == REPAIR and order.previewed is None and (order.source.caveat or order.preview_id):
+        elif not order.is_preview and order.previewed is None and (order.source.caveat or order.preview_id):
             order = self._preview_first(order, user, options)
         job_id = self._submit(order, user, options)
-        noun = "Preview of the repair" if order.mode == PREVIEW else "Repair"
+        noun = "Preview of the repair" if order.is_preview else "Repair"
         self.announce(job_id, user, options, f"{noun} of {order.target_name} queued: {job_id}")
 
     def shows_rows(self, options: Mapping[str, Any]) -> bool:
@@ -167,7 +168,7 @@ class Command(AcceptingCommand, RowsCommand):
 
         Exit with the preview's result if it failed or found nothing to do.
         """
-        checked = check_order(replace(order, mode=PREVIEW), by=user).accepting(options["accept"])
+        checked = check_order(replace(order, mode=PREVIEW.mode), by=user).accepting(options["accept"])
         checked.approve(None)
         _require_worker()
         job_id = checked.enqueue(None)
@@ -197,7 +198,7 @@ class Command(AcceptingCommand, RowsCommand):
 
     def _submit(self, order: RepairOrder, user: User, options: Mapping[str, Any]) -> UUID:
         checked = check_order(order, by=user).accepting(options["accept"])
-        if order.mode == REPAIR:
+        if not order.is_preview:
             self.refuse_risks(checked)
         if not checked.result.stops:
             for warning in checked.result.warnings:

@@ -13,8 +13,9 @@ from jobs.databases.lookup import find_database
 from jobs.history import listing
 from jobs.history.feed.filters import EXPIRED
 from jobs.history.listing import JobView
+from jobs.kinds import PREVIEWS
 from jobs.models.base import Queue
-from jobs.models.history import PREVIEW, Status
+from jobs.models.history import Status
 from jobs.models.unfinished import UNFINISHED
 
 HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "DURATION", "SCOPE")
@@ -78,7 +79,7 @@ def _cells(view: JobView) -> list[str]:
     kind = view.subject.kind
     return [
         str(view.id),
-        PREVIEW if kind.mode == PREVIEW else kind.name,
+        "preview" if kind in PREVIEWS else kind.name,
         f"{status}, {EXPIRED}" if view.expired_at else status,
         text.printable(view.subject.name) or "-",
         text.format_size(view.size),

@@ -15,7 +15,6 @@ from django.core.management.commands import migrate
 from django.db import connections
 from django.db.migrations.exceptions import MigrationSchemaMissing
 from django.db.utils import InternalError, OperationalError
-from django.utils.module_loading import import_string
 
 from dashboard.management.base import EXIT_REFUSED, Refused
 from jobs.errors import ServiceError
@@ -74,8 +73,10 @@ class Command(migrate.Command):
             time.sleep(backoff_delay(failures, first=0.5))
         is_partial = any(options[name] for name in ("app_label", "plan", "check_unapplied", "fake", "prune"))
         if settings.PGBR_CONFIG and not is_partial:
+            from dashboard.config.startup import apply_at_startup  # It loads pydantic.
+
             try:
-                import_string(settings.APPLY_CONFIG)(self.stdout.write, self.stderr.write)
+                apply_at_startup(self.stdout.write, self.stderr.write)
             except ServiceError as error:
                 raise Refused(str(error)) from None
 

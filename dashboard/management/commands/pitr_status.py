@@ -7,7 +7,8 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from dashboard.health.detectors.pitr import problems_of, status_with_problems
+from dashboard.health.pitr_problems import problems_of
+from dashboard.health.pitr_status import status_with_problems
 from dashboard.management.base import UserCommand
 from dashboard.management.text import format_seconds, format_size, format_time, printable
 from jobs import times

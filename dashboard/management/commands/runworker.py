@@ -9,8 +9,8 @@ from django.conf import settings
 from django.core.management.base import CommandParser, OutputWrapper
 
 from dashboard.management.repeated_options import RepeatCheckingCommand
+from dashboard.wiring.worker import create_worker
 from jobs.models.base import Queue
-from jobs.worker.supervisor import create_supervisor
 from pgbr import logs
 from pgbr.system_checks import CONFIGURATION
 
@@ -52,4 +52,4 @@ class Command(RepeatCheckingCommand):
             self.stderr.write("--concurrency must be at least 1.")
             sys.exit(2)
         queues = list(dict.fromkeys(options["queue"] or Queue.values))
-        sys.exit(create_supervisor(queues, options["concurrency"], drain=options["drain"]).run())
+        sys.exit(create_worker(queues, options["concurrency"], drain=options["drain"]).run())

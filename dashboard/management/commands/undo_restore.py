@@ -13,9 +13,8 @@ from dashboard.management.base import EXIT_UNFINISHED, UserCommand, add_yes_opti
 from dashboard.management.ids import JOB_ID_HELP, resolve_id
 from jobs import services
 from jobs.history import listing
-from jobs.kinds import REFRESH
+from jobs.kinds import REPAIRS
 from jobs.models import MigrationJob, RestoreJob
-from jobs.models.history import REPAIR
 from jobs.undo import operations
 
 HEADERS = ("JOB", "DATABASE", "PREVIOUS DATA", "KEPT UNTIL")
@@ -64,7 +63,7 @@ class Command(UserCommand):
             raise services.ServiceError(f"Job {row.id} has no previous database.")
         kept = text.printable(name)
         subject = f"The selected tables in {row.target_name}" if row.uses_undo_tables else row.target_name
-        if row.mode == REPAIR:
+        if row.kind in REPAIRS:
             subject = f"The repaired rows in {row.target_name}"
         choices = {"skip_conflicts": options["skip_conflicts"], "keep_columns": options["keep_column"]}
         choices["accept"] = options["accept"]
@@ -79,8 +78,8 @@ class Command(UserCommand):
             message = text.printable(operations.redo_message(row))
         else:
             consequence = f"{subject} will return to the state before the job, and the restored data is kept"
-            if row.mode == REFRESH:
-                consequence += f". {operations.MAY_BE_UNSCRUBBED}"
+            if row.kind.undo_warning:
+                consequence += f". {row.kind.undo_warning}"
             self.confirm(options, consequence, row.target_name)
             operations.undo(row, by=user, unlimited=True, **choices)
             message = text.printable(operations.undo_message(row))

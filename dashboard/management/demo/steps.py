@@ -16,8 +16,8 @@ from django.contrib.auth.models import User
 from dashboard.management.demo import sample
 from dashboard.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
 from jobs import services
+from jobs.connections.conninfo import set_connection
 from jobs.databases import registration
-from jobs.databases.conninfo import set_connection
 from jobs.history import listing
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.models.history import Status

@@ -25,7 +25,7 @@ from django.conf import settings
 
 from dashboard.management.demo import steps
 from dashboard.management.demo.sample import DemoFailed, Session
-from jobs.databases.metadata_database import own_conninfo
+from jobs.connections.metadata_database import own_conninfo
 from jobs.runtime import drill_server, scratch
 from jobs.worker.signals import unless_ignored
 from pgbr.command_names import split_name

@@ -19,7 +19,7 @@ from jobs.access.audit import JOB_KIND_KEY
 from jobs.access.roles import owner_label, owner_phrase
 from jobs.history.feed.filters import EntryKind
 from jobs.history.feed.query import FeedEntry
-from jobs.models.history import DRILL, PREVIEW, REPAIR
+from jobs.kinds import DRILLS, PREVIEWS, REPAIRS
 from jobs.models.team import ACCOUNT_PREFIX
 from jobs.runtime.summaries import JobSubject, format_problems
 from pgbr.postgres.dump.scope import scope_of
@@ -169,9 +169,9 @@ class FeedRow:
         if entry.kind is EntryKind.MIGRATION:
             subject = JobSubject(job_kind, target or "a URL", _text_fact(facts, "target_name"), entry.name)
             return f"{job_kind.title} {subject.full_name}"
-        has_target = job_kind.writes or job_kind.mode == PREVIEW
+        has_target = job_kind.writes or job_kind in PREVIEWS
         name = JobSubject(job_kind, entry.name or "a database", target if has_target else None).name
-        if facts.get("scheduled") and job_kind.mode:
+        if facts.get("scheduled") and job_kind in DRILLS:
             return f"Scheduled {job_kind.label} of {name}"
         return job_title(job_kind, facts.get("flags"), name)
 
@@ -257,22 +257,22 @@ def _job_details(entry: FeedEntry) -> list[str]:
     if mode and not entry.job_kind.mode:
         found.append(MODE_PHRASES.get(mode, f"mode: {mode}"))
     if facts.get("kept"):
-        found.append(_describe_kept(facts, mode))
+        found.append(_describe_kept(facts, mode, is_repair=entry.job_kind in REPAIRS))
     if warnings := formats.listed(facts.get("warnings")):
         found.append(format_problems(0, len(warnings)))
     return found
 
 
-def _describe_kept(facts: Mapping[str, Any], mode: str) -> str:
+def _describe_kept(facts: Mapping[str, Any], mode: str, *, is_repair: bool) -> str:
     """Describe the data that a job keeps for Undo or Redo."""
     if facts.get("undone"):
         state, action = "restored", "Redo"
     else:
         state, action = "previous", "Undo"
-    if mode == REPAIR:
+    if is_repair:
         state = "changed"
     # A restore into an existing database keeps rows in a schema, whose name is of no use here.
-    kept = "rows" if mode in ("existing", REPAIR) else f"database {facts['kept']}"
+    kept = "rows" if is_repair or mode == "existing" else f"database {facts['kept']}"
     return f"{state} {kept} kept for {action}"
 
 
@@ -304,7 +304,7 @@ def describe_event(action: str, kind: str, name: str, by: str, detail: object = 
 
 def _describe_object(kind: str, name: str) -> str:
     """Return a phrase such as "the database shop". A bulk action stores a plural and a count: "3 backups"."""
-    if kind in ("backup", DRILL):  # These are named after their database.
+    if kind in ("backup", "drill"):  # These are named after their database.
         return f"the {kind} of {name}"
     if kind == "user" and name.startswith(ACCOUNT_PREFIX):
         return owner_phrase(name)

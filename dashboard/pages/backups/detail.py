@@ -17,16 +17,17 @@ from dashboard.pages.common.backup_helpers import can_download, display_toolset
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.restore.source import SourceDisplay
 from jobs.backup.notes import password_note, standby_note
-from jobs.backup.offsite import backups_without_offsite_copy
 from jobs.backup.parallelism import would_benefit
 from jobs.catalog import deletion, trash
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
+from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.catalog.open_alerts import OpenAlerts
-from jobs.databases.conninfo import server_facts
+from jobs.connections.conninfo import server_facts
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
+from jobs.kinds import DRILL
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
-from jobs.models.history import BASE_BACKUPS, DRILL, DrillOutcome
+from jobs.models.history import BASE_BACKUPS, DrillOutcome
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers, preferred
 from jobs.models.storage import CopyState
@@ -46,7 +47,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
     shown = describe_copies(backup)
     manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
     warnings = backups_without_offsite_copy([backup.pk])
-    drills = RestoreJob.objects.filter(backup=backup, mode=DRILL).exclude(proof=None).defer("log")
+    drills = RestoreJob.objects.filter(backup=backup, kind=DRILL).exclude(proof=None).defer("log")
     return {
         "backup": backup,
         "open_alert": OpenAlerts().of(backup),

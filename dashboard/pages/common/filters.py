@@ -18,7 +18,7 @@ from django.utils.text import capfirst
 
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.formats import EMPTY_VALUE
-from jobs.kinds import MARKING_MODES
+from jobs.kinds import KINDS
 from jobs.models import Database
 from jobs.models.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.services import visible_to
@@ -147,7 +147,8 @@ class ModeFilter(admin.SimpleListFilter):
     parameter_name = "mode"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [(mode, mode) for mode in (*MODES, *MARKING_MODES)]
+        fixed_modes = [kind.mode for kind in KINDS.values() if kind.mode]
+        return [(mode, mode) for mode in dict.fromkeys([*MODES, *fixed_modes])]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         return queryset if self.value() is None else queryset.filter(mode=self.value())

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from dashboard.pages.common import formats
+from jobs.kinds import REPAIRS
 from jobs.models import BackupJob, HistoryRow, MigrationJob, WritingRow
-from jobs.models.history import REPAIR
 from jobs.runtime.progress_state import blocked_message, blocking_message, displayed_share
 from pgbr.postgres.dump.flags import DumpFlags
 
@@ -139,7 +139,7 @@ def _expected_phases(row: HistoryRow) -> list[str]:
     phases = list(row.kind.phases)
     if isinstance(row, BackupJob) and flags.get("format") == "directory":
         return [*phases, "storing"]
-    if not (isinstance(row, WritingRow) and row.kind.writes) or row.mode == REPAIR:
+    if not (isinstance(row, WritingRow) and row.kind.writes) or row.kind in REPAIRS:
         return phases
     first = ["dumping"] if flags.get("staged") else []
     restore = flags.get("restore") if isinstance(row, MigrationJob) else flags

@@ -33,7 +33,7 @@ from dashboard.pages.databases.tunnel_fields import TUNNEL_FIELDS
 from jobs.access.roles import person_of, visible_to
 from jobs.catalog.backup_queries import annotate_backups, good_backups
 from jobs.catalog.storages import find_default_storage
-from jobs.databases.conninfo import (
+from jobs.connections.conninfo import (
     conninfo_for,
     last_check_failure,
     server_facts,

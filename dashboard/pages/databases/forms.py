@@ -5,10 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from django import forms
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.utils.html import format_html
-from django.utils.module_loading import import_string
 
 from dashboard.pages.common.base import TypedModelForm, current_user
 from dashboard.pages.common.option_labels import with_labels
@@ -18,7 +16,7 @@ from dashboard.pages.common.ssh_fields import KeptInput, KeptPasswordInput, Kept
 from dashboard.pages.databases.tunnel_fields import TunnelFields
 from dashboard.resources.databases import SETTING_NAMES, DatabaseSettings
 from jobs.catalog.storages import find_default_storage, lacks_default, usable_storages
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.editing import (
     CERTIFICATES,
     LIMITS,
@@ -32,6 +30,7 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection import url
 from pgbr.postgres.client.connection.user_input import PARTS, build_url, is_connection_string, read_connection
 from pgbr.postgres.client.errors import InvalidConninfo
+from schedules.auto_discovery import schedule_choices
 
 EXAMPLE_URL = "postgresql://user:password@host:5432/dbname"
 KEY_HELP = "The client certificate's private key in PEM format. It is stored encrypted and never shown again."
@@ -143,7 +142,7 @@ class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, Wat
         self._set_storage_choices()
         self.fields["schedule"].choices = [  # type: ignore[attr-defined]
             ("", "None (add without a schedule)"),
-            *import_string(settings.SCHEDULE_CHOICES)(self.owner),
+            *schedule_choices(self.owner),
         ]
         self.init_tunnel_fields(self.instance)
         if (

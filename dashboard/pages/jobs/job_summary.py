@@ -14,7 +14,7 @@ from dashboard.pages.common.formats import format_elapsed, size
 from jobs.access.audit import display_name
 from jobs.access.roles import visible_to
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
-from jobs.models.history import HISTORY, PREVIEW
+from jobs.models.history import HISTORY
 from jobs.models.unfinished import UNFINISHED
 from jobs.runtime.summaries import format_problems, subject_of, warnings_of
 
@@ -84,7 +84,7 @@ def _failure_reason(row: HistoryRow | QueuedJob) -> str:
 
 def _job_name(row: HistoryRow | QueuedJob) -> str:
     if isinstance(row, RestoreJob) and row.target_name and row.target_name != row.database_name:
-        if row.mode == PREVIEW:
+        if row.kind.names_target:
             return subject_of(row).name
         return f"{row.database_name} into {row.target_name}"
     return display_name(row) or "a database"

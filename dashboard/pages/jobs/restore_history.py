@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from django.contrib import admin
 from django.http import HttpRequest, HttpResponseBase
@@ -17,11 +18,22 @@ from dashboard.pages.restore.base_admin import TargetJobAdmin
 from dashboard.pages.restore.selected_tables import job_title
 from dashboard.pages.row_history.views import history_context
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
-from jobs.kinds import ROW_HISTORY
+from jobs.kinds import PREVIEWS, REPAIRS, ROW_HISTORY
 from jobs.models import RestoreJob
-from jobs.models.history import PREVIEW, REPAIR
 from jobs.runtime.summaries import subject_of
 from jobs.switch_over.replacement import move_of
+
+
+class Page(NamedTuple):
+    template: str
+    context: Callable[[HttpRequest, RestoreJob], dict[str, Any]]
+
+
+# The kinds that have a page of their own. The others have that of a restore.
+PAGES = {
+    **dict.fromkeys((*REPAIRS, *PREVIEWS), Page("repair/job.html", repair_context)),
+    ROW_HISTORY: Page("row_history/job.html", history_context),
+}
 
 
 @admin.register(RestoreJob)
@@ -35,7 +47,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
 
     @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
-        name = subject_of(row).name if row.kind.writes or row.mode == PREVIEW else row.database_name
+        name = subject_of(row).name if row.kind.writes or row.kind in PREVIEWS else row.database_name
         return name if row.kind.writes else job_title(row.kind, row.flags, name)
 
     @admin.display(description="source", ordering="source_name")
@@ -45,12 +57,8 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         about = self.about(row)
         title = job_title(row.kind, row.flags, about) if row.kind.writes else about
-        if row.mode in (REPAIR, PREVIEW):
-            own = repair_context(request, row)
-        elif row.mode == ROW_HISTORY:
-            own = history_context(request, row)
-        else:
-            own = detail.restore_context(row)
+        page = PAGES.get(row.kind)
+        own = page.context(request, row) if page else detail.restore_context(row)
         move = move_of(row, current_user(request))
         return super().detail_context(request, row) | own | {"title": title, "move": move}
 
@@ -58,18 +66,16 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> Any:
         response = super().render_change_form(request, context, *args, **kwargs)
-        if context["original"].mode in (REPAIR, PREVIEW):
-            response.template_name = "repair/job.html"
-        elif context["original"].mode == ROW_HISTORY:
-            response.template_name = "row_history/job.html"
+        if page := PAGES.get(context["original"].kind):
+            response.template_name = page.template
         return response
 
     def undo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:
-        if row.mode == REPAIR:
+        if row.kind in REPAIRS:
             return reverse_view(self, request, row, "Undo")
         return super().undo_view(request, row)
 
     def redo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:
-        if row.mode == REPAIR:
+        if row.kind in REPAIRS:
             return reverse_view(self, request, row, "Redo")
         return super().redo_view(request, row)

@@ -16,7 +16,7 @@ from dashboard.pages.common.option_labels import STREAM, TRANSFER_LABEL, TRANSFE
 from dashboard.pages.common.secret_inputs import WriteOnlyInput
 from dashboard.pages.databases.forms import EXAMPLE_URL
 from dashboard.pages.restore.forms import DatabaseChoice, DestinationForm, with_values
-from jobs.databases.conninfo import parse_connection
+from jobs.connections.conninfo import parse_connection
 from jobs.models import Database
 from jobs.services import visible_to
 from pgbr.postgres.client.connection.user_input import read_connection

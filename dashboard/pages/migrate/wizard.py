@@ -27,7 +27,7 @@ from dashboard.pages.restore.base_wizard import (
 from dashboard.pages.restore.forms import RestoreOptionsForm
 from dashboard.pages.restore.source import describe_restored_scope
 from jobs.access.secrets import decrypt
-from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.connections.conninfo import conninfo_for, parse_connection
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database, MigrationJob
 from jobs.requests.build import Choices, build_migration

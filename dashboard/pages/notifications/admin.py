@@ -7,7 +7,6 @@ from typing import Any
 from uuid import UUID
 
 from django import forms
-from django.conf import settings
 from django.contrib import admin, messages
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
@@ -17,7 +16,6 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
 from django.utils.html import format_html
-from django.utils.module_loading import import_string
 from django.utils.safestring import SafeString
 
 from dashboard.pages.common import formats
@@ -35,6 +33,7 @@ from jobs.notifications.channel_senders import format_address
 from jobs.notifications.channel_settings import AUDITED_FIELDS
 from jobs.notifications.message import Message
 from pgbr.util.http import RequestFailed
+from schedules.auto_discovery import schedule_choices
 
 FIELDSETS: list[Any] = [
     (None, {"fields": ["name", "channel", "address", "kinds", "enabled"]}),
@@ -125,7 +124,7 @@ class NotificationForm(TypedModelForm[NotificationTarget]):
         databases = Database.objects.filter(user=self.owner).order_by("name").values_list("pk", "name")
         groups = (
             ("Databases", [(str(pk), name) for pk, name in databases]),
-            ("Schedules", import_string(settings.SCHEDULE_CHOICES)(self.owner)),
+            ("Schedules", schedule_choices(self.owner)),
         )
         field = self.fields["chosen"]
         assert isinstance(field, forms.MultipleChoiceField)  # noqa: S101

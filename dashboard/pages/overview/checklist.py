@@ -14,11 +14,10 @@ from django.utils import timezone
 
 from dashboard.health.database_rows import DatabaseRow
 from dashboard.health.problems import is_usable, visible_storages
-from dashboard.monitoring import queries
 from jobs.access.roles import Role, has_role
-from jobs.backup.offsite import is_remote
-from jobs.catalog.storages import lacks_default
-from jobs.databases import metadata_database
+from jobs.catalog.offsite import is_remote
+from jobs.catalog.storages import lacks_default, pick_default_storage
+from jobs.connections import metadata_database
 from jobs.models import Database, NotificationTarget, Storage
 from jobs.pitr.setup.role_sql import setup_sql
 from pgbr.postgres.versions import OLDEST_MAJOR
@@ -125,7 +124,7 @@ def _storage_step(user: User, rows: Sequence[DatabaseRow], first: DatabaseRow | 
     """Return the off-site storage step, which is done once a working remote storage is in use."""
     title = "Add an off-site storage"
     storages = list(visible_storages(user).annotate(is_scheduled=_used_by_schedule(rows)))
-    selected = _selected_storage_ids(rows, queries.pick_default_storage(storages))
+    selected = _selected_storage_ids(rows, pick_default_storage(storages))
     remote = [storage for storage in storages if is_remote(storage) and storage.wiped_at is None]
     working = [storage for storage in remote if is_usable(storage) is not False]
     done = any(storage.is_scheduled or storage.pk in selected for storage in working)

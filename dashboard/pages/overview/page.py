@@ -10,15 +10,13 @@ from urllib.parse import urlencode
 from django.contrib.auth.models import User
 from django.core.paginator import Paginator
 
-from dashboard.config.status import startup_errors, startup_name
 from dashboard.health import database_rows as databases
 from dashboard.health.database_rows import DatabaseRow, DatabaseState
 from dashboard.health.overview import OverviewState
 from dashboard.health.problem_groups import AttentionGroup, count_groups
 from dashboard.health.problem_kinds import Severity
-from dashboard.health.problems import Scope
+from dashboard.health.problems import Scope, workers_per_queue
 from dashboard.health.protection import Protection, protections
-from dashboard.monitoring import queries
 from dashboard.pages.overview.checklist import build_checklist
 from dashboard.pages.overview.daily_history import DailyHistory, daily_histories
 from dashboard.pages.overview.jobs import current_jobs_context, recent_results
@@ -61,19 +59,16 @@ def overview_context(user: User, params: Mapping[str, str], *, show_checklist: b
     context: dict[str, Any] = {
         **current_jobs_context(user),
         **status,
-        "workers": queries.workers_per_queue(scope.workers),
+        "workers": workers_per_queue(scope.workers),
         "changes": state.changes,
         # Streaming sends no events to the page.
         "polls": pitr_enabled,
         "usage": stored,
         "periods": _period_filters(filters, stored.period),
         "checklist": None,
-        "config_errors": [],
     }
     if show_checklist:
         context["checklist"] = build_checklist(user, rows, pitr_enabled=pitr_enabled)
-    if user.is_superuser:
-        context["config_errors"] = startup_errors(startup_name())
     context |= _table_context(scope, rows, filters, params.get("page"))
     context["latest"] = recent_results(user)
     return context

@@ -16,8 +16,7 @@ from django.utils import timezone
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
-from dashboard.health.problems import worker_states
-from dashboard.monitoring import queries
+from dashboard.health.problems import worker_states, workers_per_queue
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.views import remember_dismissal
 from dashboard.pages.databases.actions import describe_destination
@@ -58,7 +57,7 @@ def current_jobs_fragment(request: HttpRequest) -> HttpResponse:
 
     The page refetches it whenever a job makes progress.
     """
-    workers = queries.workers_per_queue(worker_states())
+    workers = workers_per_queue(worker_states())
     return render(
         request, "overview/now.html", current_jobs_context(current_user(request)) | {"workers": workers}
     )

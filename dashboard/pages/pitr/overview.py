@@ -12,7 +12,9 @@ from django.urls import reverse
 from django.utils import timezone
 from django.utils.safestring import SafeString
 
-from dashboard.health.detectors.pitr import Kind, PitrProblem, problems_of
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import problems_of
+from dashboard.health.problems import Problem
 from dashboard.pages.common import formats
 from dashboard.pages.pitr.chart import Event, WindowChart, window_chart
 from dashboard.pages.pitr.transactions import TransactionRow
@@ -88,7 +90,7 @@ class ServerView:
         return unsafe_periods(self.chains)
 
     @cached_property
-    def problems(self) -> list[PitrProblem]:
+    def problems(self) -> list[Problem]:
         return problems_of(self.server)
 
     @property
@@ -109,7 +111,7 @@ class ServerView:
             return formats.status("deleting", "being deleted")
         if not self.server.enabled:
             return formats.status("warning" if self.problems else "cancelled", "disabled")
-        if any(problem.kind is Kind.NOT_STREAMING for problem in self.problems):
+        if any(problem.kind is pitr_kinds.NOT_STREAMING for problem in self.problems):
             return formats.status("failed", "not streaming")
         if self.problems:
             return formats.status("warning", "needs attention")
@@ -130,7 +132,8 @@ class ServerView:
             return None
         # Streaming is always a few seconds behind, which is not worth drawing as a gap.
         stopped = any(
-            problem.kind in (Kind.NOT_STREAMING, Kind.GAP, Kind.NO_WINDOW) for problem in self.problems
+            problem.kind in (pitr_kinds.NOT_STREAMING, pitr_kinds.GAP, pitr_kinds.NO_WINDOW)
+            for problem in self.problems
         )
         end = self.latest
         if stopped:
@@ -180,7 +183,7 @@ class ServerView:
     def _recoveries(self) -> Iterator[JobRow]:
         rows = RestoreJob.objects.filter(
             created_at__gte=self.server.created_at, recovery__server_id=str(self.server.pk)
-        ).exclude(mode=ROW_HISTORY)
+        ).exclude(kind=ROW_HISTORY)
         for row in rows.defer("log").order_by("-created_at")[:MAX_JOBS]:
             badge = formats.proof(row.proof) if row.proof else formats.outcome(row)
             title = job_title(row.kind, row.flags, row.target_name) if row.kind.writes else row.kind.title

@@ -19,7 +19,6 @@ from dashboard.pages.common.views import USER_ERRORS, render_site_page
 from dashboard.pages.pitr.recovery_form import (
     EMPTY,
     NEW,
-    REPLACE,
     TABLES,
     RecoveryForm,
     initial_for_point,
@@ -30,6 +29,7 @@ from dashboard.pages.pitr.views import form_page, load_server, refuse
 from dashboard.pages.restore.selected_tables import SelectedObjects
 from dashboard.pages.restore.source import repair_url
 from jobs.errors import ServiceError
+from jobs.kinds import RECOVERY
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.pitr.older_servers import find_target
@@ -195,9 +195,9 @@ def _linked_values(request: HttpRequest, server: PitrServer, point: RecoveryPoin
 def _form_like(request: HttpRequest) -> HttpResponseBase:
     """Show the form with the choices of the job in `?like=`. Raise `ServiceError` if its source is gone."""
     job = requested_row(request, "like", RestoreJob)
-    if job is None or job.recovery is None or job.mode not in (TABLES, NEW, EMPTY, REPLACE):
+    if job is None or job.kind is not RECOVERY:
         raise Http404("There is no such recovery.")
-    server, source, at, point = recorded_target(job.recovery)
+    server, source, at, point = recorded_target(job)
     if job.mode != TABLES and job.flags.get("tables"):
         messages.warning(
             request, "That job selected tables, but with its scope this form recovers all tables."

@@ -210,7 +210,7 @@ def initial_like(job: RestoreJob, source: str, at: datetime | None) -> dict[str,
     """Return the choices of an earlier recovery of the database `source`."""
     is_default_name = job.mode != NEW and job.database and name_on_server(job.database) == job.target_name
     return initial_values(RESTORE_FIELDS, job.flags) | {
-        "before": (job.recovery or {}).get("before"),
+        "before": job.recovery_record.before,
         "at": typed_time(at),
         "timezone": timezone.get_current_timezone_name(),
         "source_database": source,

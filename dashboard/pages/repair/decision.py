@@ -27,7 +27,6 @@ from jobs.repair.engine.model.headline import titles_of
 from jobs.repair.engine.model.reasons import PARENT_SKIPPED
 from jobs.repair.engine.model.report import CommonValue, Conflict, Group, RepairReport, Sample
 from jobs.repair.engine.planning.policy import CHOICES, Policy
-from jobs.repair.engine.repeats import transactions_of
 from jobs.repair.orders.order import recorded_report
 from pgbr.util.text import join_names
 
@@ -82,9 +81,9 @@ class Decision:
     """A job's previewed selection, and the ticked one, which is the posted `data` or the proposal."""
 
     def __init__(self, row: RestoreJob, data: QueryDict | None = None) -> None:
-        self._repair = row.repair or {}
-        self._report = recorded_report(self._repair) or RepairReport([])
-        self._policy = Policy.from_dict(self._repair)
+        self._repair = row.repair_record
+        self._report = recorded_report(self._repair.result) or RepairReport([])
+        self._policy = Policy.from_dict(self._repair.options)
         self.parts = _offered_parts(self._report, self._policy)
         self._all_ids = {part.id for part in self.parts}
         self._shown_ids = self._all_ids.intersection(self._policy.groups or self._all_ids)
@@ -231,8 +230,8 @@ class Decision:
 
     def _proposed_ids(self) -> set[str]:
         """Return the parts to tick at first, which are none if intended changes can be among them."""
-        is_mixed_set = len(transactions_of(self._repair)) > MAX_TICKED_TRANSACTIONS and len(self.parts) > 1
-        if self._repair.get("until") or is_mixed_set:
+        is_mixed_set = len(self._repair.transactions) > MAX_TICKED_TRANSACTIONS and len(self.parts) > 1
+        if self._repair.until or is_mixed_set:
             return set()
         return {part.id for part in self.parts if not _records_migrations(part.table)}
 

@@ -19,14 +19,14 @@ from dashboard.pages.restore.detail import describe_recovery
 from jobs.access.roles import visible_to
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import Conflict
+from jobs.kinds import PREVIEWS, REPAIRS
 from jobs.models import RestoreJob
-from jobs.models.history import PREVIEW, REPAIR
 from jobs.repair.checks.permissions import RowValues, may_see_values, view_rows
 from jobs.repair.engine.model.headline import headline_of
 from jobs.repair.engine.model.nearby import NearbyLine
 from jobs.repair.engine.model.report import STOP_WRITERS, RepairReport
 from jobs.repair.engine.planning.policy import CHOICES
-from jobs.repair.engine.repeats import same_repairs, transactions_of
+from jobs.repair.engine.repeats import same_repairs
 from jobs.repair.orders.order import REPAIR_FIELDS, recorded_order, recorded_report
 from jobs.repair.orders.source import ONLY_DATABASE, method_of
 from jobs.repair.previews import stored
@@ -47,29 +47,29 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
 
     Each view of row values is audited, so a background refresh leaves them out.
     """
-    repair, user = row.repair or {}, current_user(request)
-    report = recorded_report(repair)
+    repair, user = row.repair_record, current_user(request)
+    report = recorded_report(repair.result)
     until = None
     if row.completed_at:
         until = stored.available_until(row)
-    is_pending = report is not None and (row.mode == PREVIEW or repair["stopped_by_conflicts"])
+    is_pending = report is not None and (row.kind in PREVIEWS or repair.stopped_by_conflicts)
     may_see = may_see_values(row, user)
     applied_by = None
     if is_pending:
         applied_by = _applying_job(row, user)
     can_apply = is_pending and may_see and until is not None and applied_by is None
-    context = {
-        "repair": repair,
+    context: dict[str, Any] = {
+        "repair": repair.options,
         "recovery": describe_recovery(row),
         "report": report,
-        "reversal": recorded_report(repair, "undo"),
+        "reversal": recorded_report(repair.undo),
         "is_pending": is_pending,
         "available_until": until,
         "may_see_values": may_see,
         "can_apply": can_apply,
         "applied_by": applied_by,
-        "preview": visible_row(request, RestoreJob.objects.defer("log"), repair.get("preview_id") or ""),
-        "transaction_count": len(transactions_of(repair)),
+        "preview": visible_row(request, RestoreJob.objects.defer("log"), repair.preview_id or ""),
+        "transaction_count": len(repair.transactions),
         "method": method_of(repair),
         "stop_writers": STOP_WRITERS,
         "choices": list(_describe_choices(row)),
@@ -88,7 +88,7 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         can_grow = report.referring or report.nearby.related or report.nearby.others
         context |= _decision_context(Decision(row, request.POST or None), report, values)
         context |= {
-            "limits": ONLY_DATABASE if transactions_of(repair) else method_of(repair),
+            "limits": ONLY_DATABASE if repair.transactions else method_of(repair),
             "asks_for_key": (can_grow or not stored.find_changes(row)) and _may_need_key(row),
             "risks": [risk for risk in row.found_risks if not risk.accepted],
             "key_form": OptionalKeyForm(request),
@@ -150,20 +150,20 @@ def _may_need_key(row: RestoreJob) -> bool:
 
 def _applying_job(row: RestoreJob, user: User) -> RestoreJob | None:
     """Return the repair that is making the changes of `row`, or that has made them and is not undone."""
-    repairs = visible_to(user, same_repairs(row).filter(mode=REPAIR, undone_at=None))
+    repairs = visible_to(user, same_repairs(row).filter(kind__in=REPAIRS, undone_at=None))
     for job in repairs.defer("log").order_by("-created_at"):
         if job.completed_at is None:
             return job
-        report = recorded_report(job.repair)
-        if report and report.has_changes and not (job.repair or {})["stopped_by_conflicts"]:
+        report = recorded_report(job.repair_record.result)
+        if report and report.has_changes and not job.repair_record.stopped_by_conflicts:
             return job
     return None
 
 
 def _describe_choices(row: RestoreJob) -> Iterator[tuple[str, object]]:
     """Yield the label and value of each option that was set, with only the columns of a filter."""
-    repair = row.repair or {}
-    for selection in (repair, *repair.get("added_selections", ())):
+    repair = row.repair_record.options
+    for selection in row.repair_record.selections:
         for key, flag in LISTS.items():
             if selection.get(key):
                 yield REPAIR_LABELS[flag], ", ".join(selection[key])

@@ -20,6 +20,7 @@ from dashboard.pages.restore.source import MAX_ALTERNATIVES, SourceDisplay
 from jobs.alarms.incidents import without_migrations
 from jobs.catalog.backup_queries import good_backups
 from jobs.errors import ServiceError
+from jobs.kinds import PREVIEWS, REPAIRS
 from jobs.metadata.sql import sanitize_text
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.models.history import BASE_BACKUPS, Status
@@ -131,7 +132,7 @@ def _find_server(request: HttpRequest, server_id: str) -> PitrServer:
 
 def _like(request: HttpRequest, earlier: RestoreJob) -> Start:
     order = recorded_order(earlier)
-    recorded = (earlier.repair or {}) | order.policy.as_dict()
+    recorded = {**earlier.repair_record.options, **order.policy.as_dict()}
     lists = {
         "tables": order.selection.tables,
         "columns": order.selection.columns,
@@ -244,7 +245,9 @@ def _of_server(
     The one that was last used successfully is preferred, because the server's own role may only read.
     """
     matching = default_targets(server, name)
-    repairs = RestoreJob.objects.filter(database__in=matching, repair__isnull=False, status=Status.COMPLETED)
+    repairs = RestoreJob.objects.filter(
+        database__in=matching, kind__in=(*REPAIRS, *PREVIEWS), status=Status.COMPLETED
+    )
     used = repairs.order_by("-created_at").values_list("database_id", flat=True).first()
     matching.sort(key=lambda each: each.pk != used)
     # A transaction can be reverted only where it ran, but old rows can go anywhere.

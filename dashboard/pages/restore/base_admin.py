@@ -26,12 +26,11 @@ from dashboard.pages.common.views import USER_ERRORS, render_page, report_errors
 from dashboard.pages.restore.forms import MODE_DESCRIPTIONS
 from dashboard.pages.restore.selected_tables import new_table_name
 from dashboard.pages.restore.switch_over import switch_over_page
-from jobs.databases.conninfo import usable_conninfo
+from jobs.connections.conninfo import usable_conninfo
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import DeletionSelection
-from jobs.kinds import REFRESH
+from jobs.kinds import DRILLS, REPAIRS
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
-from jobs.models.history import DRILL, REPAIR
 from jobs.runtime.acceptance import RisksNotAccepted
 from jobs.runtime.summaries import subject_of
 from jobs.undo import operations
@@ -45,7 +44,7 @@ TargetJob = TypeVar("TargetJob", bound=RestoreJob | MigrationJob)
 
 
 def describe_kept_rows(row: WritingRow) -> str:
-    if row.mode == REPAIR:
+    if row.kind in REPAIRS:
         return f"the copy of the rows that the repair changed in {row.target_name}"
     if table := new_table_name(row.flags):
         return f"the {'rows' if row.undone_at else 'record'} of the new table {table} in {row.target_name}"
@@ -142,7 +141,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
             lost = f"The held database {name}. A re-run then has to load it again."
             plan = replace(plan, title=f"Drop {name}", word=name, lost=[lost], blocked=[])
         elif row.uses_undo_tables:
-            after = "The repair can then not be undone or redone." if row.mode == REPAIR else ""
+            after = "The repair can then not be undone or redone." if row.kind in REPAIRS else ""
             if new_table_name(row.flags) and not row.undone_at:
                 after = "The restore can then not be undone."
             lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. "
@@ -293,8 +292,8 @@ class PreviousDatabase:
 def undo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     blocked = [] if can_undo(row) else ["There is no previous database to switch back to."]
     plan = _swap_confirmation(row, "Undo", returns_to="previous", keeps="restored", blocked=blocked)
-    if row.mode == REFRESH:
-        plan.steps.append(f"{operations.MAY_BE_UNSCRUBBED}.")
+    if row.kind.undo_warning:
+        plan.steps.append(f"{row.kind.undo_warning}.")
     return plan
 
 
@@ -367,13 +366,13 @@ def drop_copy_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
 
 
 def _describe_job(row: RestoreJob | MigrationJob) -> str:
-    return f"{row.kind.label} {'of' if row.mode == REPAIR else 'into'} {row.target_name}"
+    return f"{row.kind.label} {row.kind.preposition} {row.target_name}"
 
 
 def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     kept = "The current database is kept for Undo." if row.rerun_mode in ("replace", "refresh") else ""
     target = _qualified_name(row.target_name, row)
-    how = "without a new preview" if row.mode == REPAIR else f"restore mode: {row.rerun_mode}"
+    how = "without a new preview" if row.kind in REPAIRS else f"restore mode: {row.rerun_mode}"
     return Confirmation(
         title=f"Re-run the {_describe_job(row)}",
         word=row.target_name,
@@ -392,7 +391,7 @@ def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
             title=f"Delete the {row.kind.label} of {subject_of(row).connection}",
             word="",
             lost=["The job record, including its log and warnings."],
-            kept=["The backup and its drill result."] if row.mode == DRILL else [],
+            kept=["The backup and its drill result."] if row.kind in DRILLS else [],
         )
     blocked = ["The job has not finished. Cancel it first."] if row.status in formats.UNFINISHED else []
     if row.kept_name is not None:

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 from django.urls import reverse
 
@@ -17,7 +14,9 @@ from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.restore.selected_tables import SelectedObjects, new_table_name
 from dashboard.pages.restore.source import SourceDisplay, describe_restored_scope
 from jobs.drill.summary import describe_comparison
-from jobs.models import BackupJob, PitrServer, RestoreJob, WritingRow
+from jobs.kinds import REFRESH
+from jobs.models import BackupJob, RestoreJob, WritingRow
+from jobs.pitr.servers import recorded_server
 from jobs.repair.keys.truncations import first_undone_point
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.fingerprint import parse_fingerprint
@@ -34,7 +33,7 @@ def restore_context(restore: RestoreJob) -> dict[str, Any]:
     if restore.is_drill:
         place = "database on an existing server" if restore.target_name else "instance"
         return context | {"mode": f"drill in a temporary {place}", "compared": describe_comparison(restore)}
-    if restore.mode == "refresh":  # The restore form would leave out the schedule's SQL.
+    if restore.kind is REFRESH:  # The restore form would leave out the schedule's SQL.
         context["schedule_form"] = _schedule_form_url(restore)
     elif recovery and recovery["server"]:
         context["like"] = f"{reverse('pitr-recover', args=[recovery['server'].pk])}?like="
@@ -58,16 +57,12 @@ def _schedule_form_url(refresh: RestoreJob) -> str:
 
 
 def describe_recovery(restore: RestoreJob) -> dict[str, Any] | None:
-    """Return the details of a point-in-time recovery, or None for another restore. Accepts any JSON."""
-    if not isinstance(restore.recovery, dict):
+    """Return the details of a point-in-time recovery, or None for another restore."""
+    if not restore.kind.pitr:
         return None
-    last_commit = server = None
-    with suppress(ValueError, OverflowError):
-        last_commit = datetime.fromisoformat(str(restore.recovery.get("last_commit_at"))).astimezone(UTC)
-    with suppress(ValueError):
-        server = PitrServer.objects.filter(pk=UUID(str(restore.recovery.get("server_id")))).first()
+    record = restore.recovery_record
     source = formats.localize_timestamps(restore.source_name)
-    return {"source": source, "server": server, "last_commit": last_commit}
+    return {"source": source, "server": recorded_server(record), "last_commit": record.last_commit_at}
 
 
 def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) -> tuple[str, str]:
@@ -75,13 +70,15 @@ def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) 
 
     The command contains no secrets, because connection settings are passed in the environment.
     """
-    if restore.mode == "refresh":
+    if restore.kind is REFRESH:
         return "the backup, changed by the schedule's SQL if it has any", ""
     try:
         flags = RestoreFlags.from_dict(restore.flags)
     except InvalidFlags as error:
         return with_labels(f"Invalid options: {error}"), ""
-    words = flags.describe() or ("the whole database" if restore.recovery else _describe_full_restore(source))
+    words = flags.describe() or (
+        "the whole database" if restore.kind.pitr else _describe_full_restore(source)
+    )
     # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
     fell_back = flags.clean and not restore.kept_name
     in_place = restore.uses_undo_tables and flags.restores_tables_in_place and not fell_back

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from jobs.kinds import JobKind
-from jobs.models.history import REPAIR
 from pgbr.util.text import join_first, pluralize
 
 MAX_NAMES_SHOWN = 5
@@ -57,7 +56,7 @@ class SelectedObjects:
 
 def job_title(kind: JobKind, flags: object, name: str) -> str:
     """Return a title such as "Drill of shop", "Restore into shop" or "Restore of public.orders into shop"."""
-    if not kind.writes or kind.mode == REPAIR:
+    if kind.preposition == "of":
         return f"{kind.title} of {name}"
     selected = SelectedObjects.from_flags(flags)
     if table := new_table_name(flags):

@@ -18,7 +18,7 @@ from dashboard.pages.restore.forms import DestinationForm
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
-from jobs.databases.conninfo import usable_conninfo
+from jobs.connections.conninfo import usable_conninfo
 from jobs.models import BackupJob, Database, Upload
 from jobs.models.history import BASE_BACKUPS, DrillOutcome
 from jobs.models.scope_queries import explain_choice, preferred

@@ -25,6 +25,7 @@ from dashboard.pages.restore.selected_tables import SelectedObjects
 from dashboard.pages.restore.source import Alternatives, SourceDisplay, SourceRow, repair_url
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
+from jobs.kinds import REFRESH, RESTORE
 from jobs.models import Database, RestoreJob, Upload
 from jobs.requests.build import Choices, build_restore
 from jobs.restore.check import CheckResult, dated_name, list_database_names, unused_name
@@ -187,7 +188,9 @@ class RestoreWizard(BaseWizard):
         return super()._render_with_values(values, check=check and has_key)
 
     def _unsaved_job(self, order: RestoreOrder) -> RestoreJob:
-        return RestoreJob(mode=order.mode, target_name=order.target_name, flags=dict(order.flags))
+        return RestoreJob(
+            kind=RESTORE, mode=order.mode, target_name=order.target_name, flags=dict(order.flags)
+        )
 
 
 def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -> HttpResponseBase:
@@ -201,7 +204,7 @@ def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -
     if not source.usable:
         messages.error(request, f"The {source.label} cannot be restored because it has no stored file.")
         return redirect(source.page)
-    if (earlier := requested_row(request, "like", RestoreJob)) and earlier.mode == "refresh":
+    if (earlier := requested_row(request, "like", RestoreJob)) and earlier.kind is REFRESH:
         messages.error(request, "A restore would not run the SQL of this refresh. Edit its schedule instead.")
         return redirect(earlier.kind.url(earlier.pk))
     return RestoreWizard(owner, request, source).dispatch()

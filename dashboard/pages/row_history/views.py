@@ -82,7 +82,7 @@ def start_page(request: HttpRequest) -> HttpResponseBase:
 def _initial(request: HttpRequest) -> dict[str, Any]:
     """Return the values in the link, or those of the job `like`, which keeps conditions out of URLs."""
     earlier = requested_row(request, "like", RestoreJob)
-    if earlier and earlier.mode == ROW_HISTORY:
+    if earlier and earlier.kind is ROW_HISTORY:
         try:
             return _as_typed(view_query(earlier, by=current_user(request)))
         except USER_ERRORS as error:

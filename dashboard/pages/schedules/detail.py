@@ -14,8 +14,8 @@ from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.views import render_page
 from dashboard.pages.schedules import columns, retention
 from dashboard.pages.schedules.timing import PREVIEW_RUNS, TimingPreview
-from jobs.backup.offsite import backups_without_offsite_copy
 from jobs.catalog.backup_queries import good_backups
+from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.catalog.storages import optional_default_storage
 from jobs.drill.enqueue import drill_blocker
 from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob

@@ -31,7 +31,7 @@ from dashboard.pages.users.forms import AccountForm, InvitationForm
 from jobs.access import teams
 from jobs.access.audit import describe_changes, record_action
 from jobs.access.roles import people, role_of, set_role
-from jobs.databases.metadata_database import REGISTRATION_ID
+from jobs.connections.metadata_database import REGISTRATION_ID
 from jobs.models import Database
 from jobs.models.team import Team
 from pgbr.util.text import format_names

@@ -22,6 +22,7 @@ from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.orphans import FILE_NAME_PATTERN, same_location_ids
 from jobs.catalog.sweep.task import request_sweep
 from jobs.errors import Forbidden, NotFound
+from jobs.kinds import BACKUP
 from jobs.metadata.sql import sanitize_text
 from jobs.models import BackupCopy, BackupJob, Database, Storage, TimelineLine
 from jobs.models.activity import TimelineEvent
@@ -228,6 +229,7 @@ def _create_backup(storage: Storage, owner: User, record: ManifestRecord, result
     if created and record.name not in result.databases:  # A dry run creates it again in every batch.
         result.databases.append(record.name)
     row = BackupJob(
+        kind=BACKUP,
         id=record.job_id,
         user=owner,
         created_at=record.started_at,

@@ -11,13 +11,14 @@ from django.utils import timezone
 
 from jobs.access.audit import record_action
 from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.kinds import RECOVERY_DRILL
 from jobs.models import PitrServer, RestoreJob
 from jobs.models.base import Queue
-from jobs.models.history import DRILL, DrillOutcome
+from jobs.models.history import DrillOutcome
 from jobs.pitr import drill_state
 from jobs.pitr.recovery.enqueue import require_keys
 from jobs.pitr.recovery.record import describe_request
-from jobs.pitr.servers import require_superuser, unfinished_jobs
+from jobs.pitr.servers import recorded_server, require_superuser, unfinished_jobs
 from jobs.pitr.wal.upload_interval import extra_lag
 from jobs.pitr.windows import Chain, chains_of, plan_recovery
 from jobs.queue.enqueue import enqueue
@@ -48,15 +49,17 @@ def request_pitr_drill(server: PitrServer, *, scheduled: bool = True) -> UUID:
     if job_id := unfinished_pitr_drill(server):
         return job_id
     columns = {
-        "mode": DRILL,
+        "mode": RECOVERY_DRILL.mode,
         "database_name": server.name,
         "source_name": f"{server.name}, point-in-time recovery",
         "flags": {},
     }
     payload = columns | {"pitr_server_id": str(server.id)} | ({"scheduled": True} if scheduled else {})
-    job_id = enqueue(Queue.RESTORE, server.user_id, payload)
+    job_id = enqueue(Queue.RESTORE, server.user_id, payload, kind=RECOVERY_DRILL)
     recovery = describe_request(server, "", None, None)
-    RestoreJob.objects.create(id=job_id, user_id=server.user_id, recovery=recovery, **columns)
+    RestoreJob.objects.create(
+        id=job_id, kind=RECOVERY_DRILL, user_id=server.user_id, recovery=recovery, **columns
+    )
     if chain := drill_state.newest_chain(chains_of(server)):
         drill_state.save_states(server, {drill_state.REQUESTED: drill_state.current_state(server, chain)})
     return job_id
@@ -98,7 +101,7 @@ def _was_requested(server: PitrServer, chain: Chain) -> bool:
 def rerun_pitr_drill(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a drill of the server of an earlier one. Raises `ServiceError`."""
     require_superuser(by)
-    server = PitrServer.objects.filter(id=(row.recovery or {})["server_id"]).first()
+    server = recorded_server(row.recovery_record)
     if server is None:
         raise ServiceError(f"The point-in-time recovery data of {row.database_name!r} has been deleted.")
     return enqueue_pitr_drill(server, by=by)
@@ -122,4 +125,4 @@ def latest_point(server: PitrServer) -> datetime:
 
 def unfinished_pitr_drill(server: PitrServer) -> UUID | None:
     """Return the id of a queued or running drill of the server, or None."""
-    return unfinished_jobs(server).filter(payload__mode=DRILL).values_list("id", flat=True).first()
+    return unfinished_jobs(server).filter(kind=RECOVERY_DRILL).values_list("id", flat=True).first()

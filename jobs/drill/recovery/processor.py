@@ -26,10 +26,11 @@ from jobs.drill.recovery.sample import Sample, load_and_compare, take_sample
 from jobs.drill.result import format_amount
 from jobs.drill.summary import SAMPLE_COMPARED
 from jobs.errors import ServiceError
+from jobs.kinds import RECOVERY_DRILL
 from jobs.metadata.connections import shared_connection
 from jobs.models import PitrServer, RestoreJob
 from jobs.models.base import Queue
-from jobs.models.history import DRILL, DrillOutcome
+from jobs.models.history import DrillOutcome
 from jobs.pitr import drill_state
 from jobs.pitr.drill_state import State
 from jobs.pitr.recovery.dump import dump_database
@@ -98,7 +99,7 @@ def _load_server(job: Job) -> PitrServer:
 @contextmanager
 def _yielding_to_recoveries(job: Job, server: PitrServer, control: JobControl) -> Iterator[None]:
     """Requeue an automatic drill when a recovery of its server needs the worker's slot and disk space."""
-    recoveries = unfinished_jobs(server).filter(queue=Queue.RESTORE).exclude(payload__mode=DRILL)
+    recoveries = unfinished_jobs(server).filter(queue=Queue.RESTORE).exclude(kind=RECOVERY_DRILL)
     done, yielded = threading.Event(), threading.Event()
 
     def watch() -> None:

@@ -190,7 +190,7 @@ def _apply_settings(superuser: Conninfo, sample: Sample) -> dict[str, str]:
 
 
 def _load(job: Job, sample: Sample, sandbox: Sandbox, control: JobControl) -> _Loaded:
-    row, folder, loaded = RestoreJob(id=job.id, mode="new"), sample.folder, _Loaded()
+    row, folder, loaded = RestoreJob(id=job.id, kind=job.kind, mode="new"), sample.folder, _Loaded()
     request = RestoreRequest(
         sandbox.login, DATABASE, "new", FLAGS, None, None, row, properties=sandbox.properties
     )

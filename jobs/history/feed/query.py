@@ -24,19 +24,13 @@ from jobs.history.feed.filters import (
     FeedFilter,
     id_prefix_range,
 )
-from jobs.kinds import MARKING_MODES, PITR_KEY, JobKind, find_kind
+from jobs.kinds import KINDS, UNRESTRICTED, JobKind, stored_kind
 from jobs.metadata.sql import fetch_rows
 from jobs.models.unfinished import UNFINISHED, unfinished_sql
 
 # Actions that are shown as the job they started, not as separate entries.
 JOB_ACTIONS = ["backup", "restore", "migrate", "run", "rerun"]
 QUEUED_SEARCH_COLUMNS = ("payload", "last_error")
-# These mirror `jobs.access.roles.SUPERUSER_ROWS`.
-NOT_PITR = {
-    "backup_jobs": "NOT line.flags ? 'physical'",
-    "job_queue": f"NOT line.payload ? '{PITR_KEY}'",
-    "restore_jobs": "line.recovery IS NULL",
-}
 
 # `{source}` is a table, or a subquery of its newest rows. Rows with the same time are ordered by id.
 BRANCH_SQL = """
@@ -60,7 +54,7 @@ BACKUP_COLUMNS = """
     'backup' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('size', line.size, 'started', line.started_at, 'ended', line.completed_at,
-        'pitr', line.flags ? 'physical',
+        'kind', line.kind,
         'flags', line.flags, 'warnings', line.warnings, 'label', line.label, 'expired', line.expired_at,
         'error', left(line.error, 300), 'share', line.progress -> 'share',
         'blocked', line.progress -> 'blocked' -> 'message') AS facts
@@ -70,8 +64,8 @@ RESTORE_COLUMNS = f"""
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
-        'proof', line.proof, 'flags', line.flags, 'pitr', line.recovery IS NOT NULL,
-        'scheduled', CASE WHEN line.mode = 'drill' THEN
+        'proof', line.proof, 'flags', line.flags, 'kind', line.kind,
+        'scheduled', CASE WHEN line.kind IN ('drill', 'recovery_drill') THEN
             (SELECT job.payload -> 'scheduled' FROM job_queue AS job WHERE job.id = line.id) END,
         'unfinished', {unfinished_sql("line")}, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
@@ -84,7 +78,7 @@ MIGRATION_COLUMNS = f"""
     line.user_id, line.source_database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_database_name, 'size', line.size,
         'target_name', line.target_name, 'unfinished', {unfinished_sql("line")},
-        'warnings', line.warnings,
+        'kind', line.kind, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share',
         'blocked', line.progress -> 'blocked' -> 'message') AS facts
@@ -97,7 +91,7 @@ QUEUED_COLUMNS = """
     coalesce(line.payload ->> 'database_name', line.payload ->> 'source_database_name', '') AS name,
     jsonb_build_object('error', left(line.last_error, 300), 'mode', line.payload -> 'mode',
         'scheduled', line.payload -> 'scheduled', 'label', line.payload -> 'label',
-        'pitr', line.payload -> 'pitr_server_id' IS NOT NULL,
+        'kind', line.kind,
         'flags', line.payload -> 'flags', 'target_name', line.payload -> 'target_name', 'target',
         coalesce(line.payload ->> 'target_database_name', line.payload ->> 'target_name')) AS facts
 """
@@ -156,7 +150,7 @@ def _branches(query: FeedQuery) -> Iterator[str]:
         conditions = ["line.trashed_at IS NULL", *_name_conditions(query, "line.database_name")]
         yield _branch(query, EntryKind.BACKUP, "backup_jobs", BACKUP_COLUMNS, conditions)
     if filters.includes(EntryKind.RESTORE):
-        conditions = [*_name_conditions(query, "line.database_name"), *_mode_conditions(query, "line.mode")]
+        conditions = [*_name_conditions(query, "line.database_name"), *_kind_conditions(query)]
         yield _branch(query, EntryKind.RESTORE, "restore_jobs", RESTORE_COLUMNS, conditions)
     if filters.includes(EntryKind.MIGRATION):
         yield from _migration_branches(query)
@@ -181,7 +175,7 @@ def _migration_branches(query: FeedQuery) -> Iterator[str]:
 
 
 def _queued_branch(query: FeedQuery) -> str:
-    conditions = [IS_QUEUED, *_mode_conditions(query, "line.payload ->> 'mode'")]
+    conditions = [IS_QUEUED, *_kind_conditions(query)]
     if query.filters.kind is not None:
         conditions.append(f"line.queue = {query.bind('queue', str(query.filters.kind))}")
     if query.filters.database:
@@ -243,8 +237,8 @@ def _owner_conditions(query: FeedQuery, table: str) -> list[str]:
     if query.viewer is not None:
         column = "owner_id" if is_event else "user_id"
         found.append(f"line.{column} = {query.bind('viewer', query.viewer)}")
-        if table in NOT_PITR:
-            found.append(NOT_PITR[table])
+        if not is_event:  # as in `jobs.access.roles.visible_to`
+            found.append(f"line.kind = ANY({query.bind('unrestricted', list(map(str, UNRESTRICTED)))})")
     if query.filters.person is not None:
         found.append(f"line.user_id = {query.bind('person', query.filters.person)}")
     return found
@@ -255,13 +249,12 @@ def _name_conditions(query: FeedQuery, column: str) -> list[str]:
     return [f"{column} = {query.bind('database', name)}"] if name else []
 
 
-def _mode_conditions(query: FeedQuery, mode: str) -> list[str]:
-    kind = query.filters.job_kind
-    if kind is None:
+def _kind_conditions(query: FeedQuery) -> list[str]:
+    wanted = query.filters.job_kind
+    if wanted is None:
         return []
-    if kind.mode:
-        return [f"{mode} = ANY({query.bind('modes', kind.modes)})"]
-    return [f"coalesce({mode}, '') <> ALL({query.bind('modes', list(MARKING_MODES))})"]
+    keys = [kind.key for kind in KINDS.values() if kind.name == wanted.name]
+    return [f"line.kind = ANY({query.bind('kinds', keys)})"]
 
 
 def _period_conditions(query: FeedQuery, time_column: str) -> Iterator[str]:
@@ -324,7 +317,7 @@ class FeedEntry:
 
     @property
     def job_kind(self) -> JobKind:
-        return find_kind(self.kind, self.facts.get("mode"), bool(self.facts.get("pitr")))
+        return stored_kind(self.facts["kind"])
 
     @property
     def cursor(self) -> FeedCursor:

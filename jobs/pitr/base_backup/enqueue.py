@@ -16,6 +16,7 @@ from django.db.models.functions import Now
 
 from jobs.access.audit import record_action
 from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.kinds import BASE_BACKUP
 from jobs.models import BackupJob, QueuedJob
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
@@ -144,7 +145,7 @@ def _payload(server: PitrServer, incremental: bool) -> dict[str, Any]:
 def _enqueue(server: PitrServer, reason: str, not_before: datetime | None, incremental: bool) -> UUID:
     turn = Need(key=f"base:{server.id}", limit=1, reason="Waiting for the server's running base backup.")
     columns = {"payload": _payload(server, incremental), **need_columns([turn])}
-    job = QueuedJob.objects.create(queue=Queue.BACKUP, user_id=server.user_id, **columns)
+    job = QueuedJob.objects.create(queue=Queue.BACKUP, kind=BASE_BACKUP, user_id=server.user_id, **columns)
     if not_before is not None:
         waiting = "Waiting before the next attempt, because the last base backup did not complete."
         early = QueuedJob.objects.filter(id=job.id, run_at__lt=not_before)

@@ -22,7 +22,7 @@ from jobs.catalog import copies
 from jobs.catalog.manifest import encode_manifest
 from jobs.catalog.storages import destination_error, require_reachable, requires_encryption, store_for
 from jobs.catalog.sweep.task import request_sweep
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.metadata.connections import is_outage, release_connection
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.instance import instance_key

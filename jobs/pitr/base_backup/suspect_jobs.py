@@ -7,7 +7,6 @@ the result in `RestoreJob.base_safety`.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -17,11 +16,12 @@ from django.utils import timezone
 
 from jobs.access.audit import record_action
 from jobs.errors import NotFound
+from jobs.kinds import RECOVERY_DRILL, WAL_PREVIEW
 from jobs.models import BackupJob, PitrServer, RestoreJob
-from jobs.models.history import BASE_BACKUPS, DRILL, PREVIEW, BaseSafety, Status
+from jobs.models.history import BASE_BACKUPS, BaseSafety, Status
 from jobs.pitr.base_backup.enqueue import INCREMENTAL
 from jobs.pitr.base_backup.lineage import FIRST_MAJOR
-from jobs.pitr.servers import require_superuser
+from jobs.pitr.servers import recorded_server, require_superuser
 from jobs.pitr.unsafe_incrementals import flaw_of, flaws_of
 from pgbr.invocation import command
 
@@ -30,7 +30,7 @@ SUSPECT = (BaseSafety.UNSAFE, BaseSafety.UNKNOWN)
 
 def suspect_jobs() -> Iterator[RestoreJob]:
     """Yield the completed suspect jobs that are not dismissed, newest first, with `base_safety` set."""
-    rows = _recoveries().filter(status=Status.COMPLETED).exclude(mode=PREVIEW)
+    rows = _recoveries().filter(status=Status.COMPLETED).exclude(kind=WAL_PREVIEW)
     for row in rows.filter(Q(base_safety=None) | Q(base_safety__in=SUSPECT)).order_by("-created_at"):
         row.base_safety = assess(row)
         if row.base_safety in SUSPECT:
@@ -63,28 +63,27 @@ def reassess_jobs(server: PitrServer) -> None:
 
 
 def _recoveries() -> QuerySet[RestoreJob]:
-    return RestoreJob.objects.filter(recovery__isnull=False).exclude(mode=DRILL).defer("log")
+    return RestoreJob.objects.filter(recovery__isnull=False).exclude(kind=RECOVERY_DRILL).defer("log")
 
 
 def assess(row: RestoreJob) -> BaseSafety:
     """Return whether a job's base backup was safe. A job that read none counts as safe."""
     if row.base_safety:
         return BaseSafety(row.base_safety)
-    # The releases that do not write this key have no incrementals.
-    if not isinstance(row.recovery, dict) or "unpacked" not in row.recovery:
+    record = row.recovery_record
+    if record.before_incrementals:
         return BaseSafety.SAFE
-    server = PitrServer.objects.filter(id=row.recovery["server_id"]).first()
+    server = recorded_server(record)
     if server and server.major and server.major < FIRST_MAJOR:
         return BaseSafety.SAFE
     backups = BackupJob.with_expired.filter(BASE_BACKUPS, status=Status.COMPLETED).select_related("base")
-    if backup_id := row.recovery["base_backup_id"]:
-        return _assess_backup(backups.filter(id=backup_id).first())
-    if not row.recovery["at"]:
+    if record.base_backup_id:
+        return _assess_backup(backups.filter(id=record.base_backup_id).first())
+    if not record.at:
         return BaseSafety.UNKNOWN
     # A repair of pgbr 1.1.0 did not record its base backup, which was the newest one before its target.
-    at = datetime.fromisoformat(row.recovery["at"])
-    stored = Q(base__server_id=row.recovery["server_id"], base__consistent_at__lte=at)
-    expired = Q(base=None, database_name=row.recovery["server"], completed_at__lte=at)
+    stored = Q(base__server_id=record.server_id, base__consistent_at__lte=record.at)
+    expired = Q(base=None, database_name=record.server, completed_at__lte=record.at)
     candidates = backups.filter(stored | expired, completed_at__lte=row.started_at or timezone.now())
     return _assess_backup(candidates.order_by("completed_at").last())
 

@@ -35,6 +35,7 @@ from jobs.catalog.sweep.orphans import same_location_ids
 from jobs.catalog.sweep.pitr_objects import parse_wal_key
 from jobs.catalog.sweep.task import request_sweep
 from jobs.errors import Conflict
+from jobs.kinds import BASE_BACKUP
 from jobs.metadata.sql import execute, sanitize_text
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.pitr import (
@@ -334,6 +335,7 @@ class _Importer:
     ) -> None:
         server = self._server
         row = row or BackupJob(
+            kind=BASE_BACKUP,
             id=record.job_id,
             user=server.user,
             created_at=record.started_at,

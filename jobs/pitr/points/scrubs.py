@@ -37,7 +37,7 @@ def refuse_temporary_source(name: str) -> None:
 def _refreshes(database_oid: int | OuterRef, name: Value | OuterRef) -> QuerySet[Any]:
     # Jobs of earlier releases have only the OIDs of the swap, which an Undo exchanges.
     swapped_oid = Case(When(undone_at=None, then="landed_oid"), default="kept_oid")
-    refreshes = RestoreJob.objects.filter(mode=REFRESH).annotate(
+    refreshes = RestoreJob.objects.filter(kind=REFRESH).annotate(
         created_oid=Coalesce("scrubbed_oid", swapped_oid),
         private_until=Coalesce("scrubbed_at", "completed_at", Now()),
         indexed_name=ExpressionWrapper(name, TextField()),

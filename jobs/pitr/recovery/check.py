@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import psycopg
 
-from jobs.databases.metadata_database import is_own_database, run_directly
+from jobs.connections.metadata_database import is_own_database, run_directly
 from jobs.restore.check import CheckResult, open_sessions
 from jobs.restore.default_mode import NEW_DATABASE, TABLES_IN_PLACE, default_mode
 from jobs.restore.preflight.compatibility import check_version
@@ -15,12 +15,12 @@ from jobs.restore.preflight.live_state import missing_rows_risks
 from jobs.restore.preflight.losses import Losses
 from jobs.restore.preflight.pg_cron import check_scheduler
 from jobs.restore.preflight.target_state import check_database, check_server
-from jobs.restore.protection import protection_reason
 from jobs.restore.sequence_check import check_sequences
 from jobs.restore.tables.later_rows import COUNTED_LATER, uncounted_finding
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
+from jobs.target.protection import protection_reason
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import QueryFailed

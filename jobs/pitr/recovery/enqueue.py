@@ -18,9 +18,10 @@ from django.db.models import Q
 from jobs.access.audit import record_action
 from jobs.access.secrets import encrypt
 from jobs.catalog.encryption import require_key
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.admission_rules import target_need
-from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
+from jobs.kinds import RECOVERY
 from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.models.base import Queue
 from jobs.pitr.base_backup.lineage import lineage_of
@@ -140,9 +141,16 @@ def enqueue_recovery(order: RecoveryOrder, *, by: User) -> UUID:
     recovery = describe_request(order.server, order.source_name, order.at, order.point)
     with transaction.atomic():
         # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
-        job_id = enqueue(Queue.RESTORE, owner.pk, payload, sealed_key=encrypt("\n".join(order.keys)), **needs)
+        job_id = enqueue(
+            Queue.RESTORE,
+            owner.pk,
+            payload,
+            kind=RECOVERY,
+            sealed_key=encrypt("\n".join(order.keys)),
+            **needs,
+        )
         RestoreJob.objects.create(
-            id=job_id, user=owner, database=order.database, recovery=recovery, **columns
+            id=job_id, kind=RECOVERY, user=owner, database=order.database, recovery=recovery, **columns
         )
         record_action(
             by,
@@ -182,7 +190,7 @@ def rerun_recovery(row: RestoreJob, *, by: User) -> UUID:
     require_superuser(by)
     if row.database is None:
         raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
-    server, source, at, point = recorded_target(row.recovery)
+    server, source, at, point = recorded_target(row)
     order = RecoveryOrder(server, source, at, point, row.database, row.mode, row.target_name, row.flags)
     return enqueue_recovery(replace(order, is_loaded=find_holder(row) is not None), by=by)
 

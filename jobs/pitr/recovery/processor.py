@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from jobs.access.secrets import decrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.models import QueuedJob, RestoreJob
 from jobs.pitr.points.scrubs import refuse_temporary_source
@@ -68,7 +68,7 @@ def private_keys_of(job: Job, noun: str) -> list[str]:
 
 def _load_target(request: RestoreRequest) -> RecoveryTarget:
     try:
-        server, source, at, point = recorded_target(request.row.recovery)
+        server, source, at, point = recorded_target(request.row)
     except ServiceError as error:
         raise JobFailed(str(error)) from error
     return RecoveryTarget(server, at, point, request.keys, source)

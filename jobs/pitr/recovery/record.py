@@ -1,7 +1,4 @@
-"""The `recovery` column of a restore, which holds what was requested and, later, what was recovered.
-
-Its keys are public, because a job's JSON includes it. Times are in ISO 8601.
-"""
+"""Writing the `recovery` column of a job, which `jobs.models.records.RecoveryRecord` reads."""
 
 from __future__ import annotations
 
@@ -12,6 +9,7 @@ from uuid import UUID
 from jobs.errors import NotFound, ServiceError
 from jobs.models import PitrServer, RecoveryPoint, RestoreJob
 from jobs.pitr.points.recovery_points import find_point
+from jobs.pitr.servers import recorded_server
 from jobs.queue.job import Job
 from jobs.runtime.control import JobControl
 from jobs.target.destination import save_history
@@ -41,15 +39,14 @@ def record_base_backup(job: Job, control: JobControl, backup_id: UUID | str) -> 
         save_history(job, control, recovery=recovery | {"base_backup_id": str(backup_id)})
 
 
-def recorded_target(recovery: Any) -> tuple[PitrServer, str, datetime | None, RecoveryPoint | None]:
+def recorded_target(row: RestoreJob) -> tuple[PitrServer, str, datetime | None, RecoveryPoint | None]:
     """Return the arguments that `describe_request` was given. Raise `ServiceError` if one is gone."""
-    try:
-        server_id, name, source = UUID(recovery["server_id"]), recovery["server"], recovery["source_database"]
-        before = recovery["before"]
-        at = None if before else datetime.fromisoformat(recovery["at"])
-    except (LookupError, TypeError, ValueError, AttributeError):
-        raise ServiceError("The job does not say what to recover. Start a new recovery.") from None
-    server = PitrServer.objects.select_related("storage", "user").filter(id=server_id).first()
+    record = row.recovery_record
+    if record.server_id is None or not (record.before or record.at):
+        raise ServiceError("The job does not say what to recover. Start a new recovery.")
+    server = recorded_server(record)
     if server is None:
-        raise NotFound(f"The point-in-time recovery data of {name!r} has been deleted.")
-    return server, str(source), at, find_point(server, str(before)) if before else None
+        raise NotFound(f"The point-in-time recovery data of {record.server!r} has been deleted.")
+    if record.before:
+        return server, str(record.source_database), None, find_point(server, str(record.before))
+    return server, str(record.source_database), record.at, None

@@ -21,8 +21,8 @@ from django.db.models import Max
 from jobs.access.audit import object_type_of, record_action, record_event
 from jobs.access.destructive import one_message
 from jobs.access.roles import Role, require_role, visible_to
+from jobs.connections.conninfo import conninfo_for, usable_conninfo
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for, usable_conninfo
 from jobs.databases.editing import DatabaseChange
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database

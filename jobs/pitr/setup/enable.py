@@ -30,7 +30,7 @@ from jobs.catalog.storages import (
     store_for,
 )
 from jobs.catalog.usable_copies import lost_message
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Conflict, InvalidValue, NotFound, ServiceError
 from jobs.metadata.sql import fetch_rows
 from jobs.models import Database, Storage

@@ -11,9 +11,9 @@ from croniter import croniter
 
 from jobs.catalog.encryption import missing_key_warning
 from jobs.catalog.storages import destination_error
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
+from jobs.connections.metadata_database import own_identity
 from jobs.databases.memberships import current_role, grant_advice, joinable_owners, unjoined_owners
-from jobs.databases.metadata_database import own_identity
 from jobs.databases.registration import interactive_session
 from jobs.errors import Conflict
 from jobs.models import Database

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jobs.databases.conninfo import server_facts, usable_conninfo
+from jobs.connections.conninfo import server_facts, usable_conninfo
 from jobs.databases.memberships import grant_sql
 from jobs.models import Database
 from jobs.pitr.servers import repairable_neighbors

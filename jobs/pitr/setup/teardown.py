@@ -21,7 +21,7 @@ from django.db.models.functions import Coalesce, Now
 from jobs.access.audit import object_type_of, record_action, record_event
 from jobs.catalog import deletion
 from jobs.catalog.storages import is_reachable_here, store_for
-from jobs.databases.conninfo import usable_conninfo
+from jobs.connections.conninfo import usable_conninfo
 from jobs.errors import Conflict
 from jobs.metadata.lease import Lease
 from jobs.metadata.sql import delete_in_batches, sanitize_text

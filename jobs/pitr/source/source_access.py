@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.models.pitr import PitrServer
 from jobs.runtime import scratch

@@ -11,8 +11,9 @@ from django.contrib.auth.models import User
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.kinds import PREVIEWS, REPAIRS
 from jobs.models import RestoreJob
 from jobs.pitr.servers import require_superuser
 from jobs.repair.engine.model.headline import Origin
@@ -60,7 +61,7 @@ class RowValues:
 
 def find_repair(user: User, job_id: UUID) -> RestoreJob:
     """Return a repair or preview that the user may see. Raises `NotFound`."""
-    row = visible_to(user, RestoreJob.objects.filter(id=job_id, repair__isnull=False)).first()
+    row = visible_to(user, RestoreJob.objects.filter(id=job_id, kind__in=(*REPAIRS, *PREVIEWS))).first()
     if row is None:
         raise NotFound(f"Repair or preview {job_id} was not found.")
     return row
@@ -110,7 +111,7 @@ def view_rows(row: RestoreJob, *, by: User) -> RowValues:
         stored.load_nearby_values(row),
         stored.load_origin(row),
     )
-    return _masked(values, recorded_report(row.repair))
+    return _masked(values, recorded_report(row.repair_record.result))
 
 
 def _masked(values: RowValues, report: RepairReport | None) -> RowValues:

@@ -7,17 +7,19 @@ counter that is adjusted.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Conflict
+from jobs.kinds import DRILLS, PREVIEWS, REPAIRS
 from jobs.models import DeletedRepair, PitrServer, RestoreJob
-from jobs.models.history import DRILL, PREVIEW, REPAIR, Status
+from jobs.models.history import Status
+from jobs.models.records import RepairRecord
 from jobs.pitr.recovery.skipped_relations import Table, tables_of
 from jobs.repair.engine.model.report import RepairReport
 from jobs.target.undo_state import restore_options
@@ -34,29 +36,26 @@ class Revert(NamedTuple):
     is_partial: bool
 
 
-def transactions_of(repair: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the transactions in a job's `repair` column. 1.1.0 recorded only one."""
-    return tuple(repair.get("transactions") or filter(None, [repair.get("transaction")]))
-
-
 def period_of(row: RestoreJob) -> tuple[datetime, datetime]:
     """Return the times between which the changes that a job reverts may have been made."""
-    repair, own_time = row.repair or {}, row.completed_at or timezone.now()
-    earlier_form = [repair.get("at"), repair.get("at") if repair.get("transaction") else None]
-    start, end = repair.get("period") or earlier_form
-    if start is None:
-        start = (row.backup.created_at if row.backup else own_time).isoformat()
-    return datetime.fromisoformat(start), datetime.fromisoformat(end) if end else own_time
+    repair, own_time = row.repair_record, row.completed_at or timezone.now()
+    if repair.period:
+        start, end = (datetime.fromisoformat(text) if text else None for text in repair.period)
+    else:  # Earlier releases recorded only one time.
+        start, end = repair.at, repair.at if repair.transactions else None
+    return start or (row.backup.created_at if row.backup else own_time), end or own_time
 
 
 def same_repairs(row: RestoreJob) -> QuerySet[RestoreJob]:
     """Return the other repairs and previews with the same transactions, or with the rows of one preview."""
-    others = RestoreJob.objects.filter(mode__in=(REPAIR, PREVIEW)).exclude(id=row.id)
-    repair = row.repair or {}
-    if transactions_of(repair) and row.recovery:
-        key = "transaction" if repair["transaction"] else "transactions"
-        return others.filter(recovery__server_id=row.recovery["server_id"], **{f"repair__{key}": repair[key]})
-    origin = repair.get("preview_id") or str(row.id)
+    others = RestoreJob.objects.filter(kind__in=(*REPAIRS, *PREVIEWS)).exclude(id=row.id)
+    repair = row.repair_record
+    if repair.transactions:
+        same = Q(repair__transactions=repair.transactions)
+        if len(repair.transactions) == 1:
+            same = Q(repair__transaction=repair.transactions[0])
+        return others.filter(same, _on_same_server(row))
+    origin = repair.preview_id or str(row.id)
     return others.filter(Q(id=origin) | Q(repair__preview_id=origin))
 
 
@@ -64,13 +63,13 @@ def reverted_transactions(server: PitrServer) -> dict[str, Revert]:
     """Return the job that has reverted each of a server's transactions, wholly or in part."""
     found: dict[str, Revert] = {}
     for job in _repairs(Q(recovery__server_id=str(server.pk))):
-        repair = job.repair or {}
+        repair = job.repair_record
         if not _is_in_effect(job):
             continue
-        report = RepairReport.from_dict(repair["result"])
+        report = RepairReport.from_dict(repair.result)
         if report.has_changes:
             revert = Revert(str(job.id), _is_partial(repair, report) or job.undone_at is not None)
-            found |= dict.fromkeys(transactions_of(repair), revert)
+            found |= dict.fromkeys(repair.transactions, revert)
     return found
 
 
@@ -84,7 +83,6 @@ def refuse_repeat(row: RestoreJob) -> list[RestoreJob]:
     for other in others:
         if not _has_same_changes(row, other):
             continue
-        repair = other.repair or {}
         if other.changing:
             raise Conflict(
                 f"Job {other.id} has the same changes, and its Undo or Redo has not ended. Try again in a "
@@ -96,7 +94,7 @@ def refuse_repeat(row: RestoreJob) -> list[RestoreJob]:
                 f"instead. {advice_for_rest(other)}"
             )
         if _is_in_effect(other):
-            refuse_applied(other, RepairReport.from_dict(repair["result"]))
+            refuse_applied(other, RepairReport.from_dict(other.repair_record.result))
     unsettled = [other for other in others if other.temporary_name is not None]
     return [other for other in unsettled if _has_same_changes(row, other)]
 
@@ -105,10 +103,11 @@ def refuse_applied(other: RestoreJob, report: RepairReport) -> None:
     """Raise `Conflict` because the job `other` has committed `report`, unless that changed nothing."""
     if not report.has_changes:
         return
-    repair = other.repair or {}
+    repair = other.repair_record
     done = "applied this preview"
-    if transactions_of(repair):
-        done = "reverted this transaction" if repair["transaction"] else "reverted some of these transactions"
+    if repair.transactions:
+        is_one = len(repair.transactions) == 1
+        done = "reverted this transaction" if is_one else "reverted some of these transactions"
     message = f"Job {other.id} has already {done}."
     is_partial = _is_partial(repair, report)
     if is_partial:
@@ -119,16 +118,14 @@ def refuse_applied(other: RestoreJob, report: RepairReport) -> None:
     raise Conflict(message)
 
 
-def _is_partial(repair: Mapping[str, Any], report: RepairReport) -> bool:
-    return bool(
-        report.lasting_conflicts or report.left_out or repair.get("keep_tables") or repair.get("groups")
-    )
+def _is_partial(repair: RepairRecord, report: RepairReport) -> bool:
+    return bool(report.lasting_conflicts or report.left_out or repair.keep_tables or repair.groups)
 
 
 def advice_for_rest(row: RestoreJob) -> str:
     """Say how to revert the changes that a job leaves out. The period of one commit has only that commit."""
     source = "start another preview"
-    if transactions_of(row.repair or {}):
+    if row.repair_record.transactions:
         first, last = period_of(row)
         start, end = (shlex.quote(format_time(at)) for at in (first - timedelta(microseconds=1), last))
         source = f"preview the period with `--at {start} --until {end}`"
@@ -146,14 +143,14 @@ def repaired_before(row: RestoreJob) -> dict[str, str]:
     found = {}
     for other in _other_repairs(row):
         # Two sets of transactions are exact, and `refuse_repeat` compares those.
-        are_exact = transactions_of(row.repair or {}) and transactions_of(other.repair or {})
+        are_exact = row.repair_record.transactions and other.repair_record.transactions
         other_start, other_end = period_of(other)
         if are_exact or other_end < start or end < other_start or not _has_same_target(row, other):
             continue
         if other.temporary_name is not None:
             found[""] = str(other.id)
         elif other.changing or _is_in_effect(other):
-            tables = RepairReport.from_dict((other.repair or {})["result"]).tables
+            tables = RepairReport.from_dict(other.repair_record.result).tables
             found |= {table.name: str(other.id) for table in tables if table.has_changes}
     return found
 
@@ -163,16 +160,18 @@ def restored_since(row: RestoreJob, session: Session) -> dict[str, str]:
 
     After a repair has completed, every later restore counts, because it may also cross an Undo or Redo.
     """
-    preview_id = (row.repair or {}).get("preview_id")
+    preview_id = row.repair_record.preview_id
     preview = RestoreJob.objects.filter(id=preview_id).first() if preview_id else None
     start, end = period_of(preview or row)  # A preview's rows end where "now" was for it.
     # A period has the effect of a restore inside it among its own changes. Transactions do not.
-    since = row.completed_at or (start if transactions_of(row.repair or {}) else end)
+    since = row.completed_at or (start if row.repair_record.transactions else end)
     restores = RestoreJob.objects.filter(
         target_name=row.target_name, status=Status.COMPLETED, undone_at=None, completed_at__gt=since
     )
     found: dict[str, str] = {}
-    for other in restores.exclude(mode__in=(REPAIR, PREVIEW, DRILL)).select_related("backup").defer("log"):
+    for other in (
+        restores.exclude(kind__in=(*REPAIRS, *PREVIEWS, *DRILLS)).select_related("backup").defer("log")
+    ):
         has_mistake = row.completed_at is None and _source_time(other) >= end
         if not has_mistake and _has_same_target(row, other):
             tables = _restored_tables(session, RestoreFlags.from_dict(restore_options(other)))
@@ -182,9 +181,8 @@ def restored_since(row: RestoreJob, session: Session) -> dict[str, str]:
 
 def _source_time(restore: RestoreJob) -> datetime:
     """Return a time whose commits are all in a restore's source."""
-    recovery = restore.recovery or {}
-    if at := recovery.get("at") or recovery.get("last_commit_at"):
-        return datetime.fromisoformat(at)
+    if at := restore.recovery_record.includes_until:
+        return at
     return restore.backup.created_at if restore.backup else datetime.min.replace(tzinfo=UTC)
 
 
@@ -202,22 +200,26 @@ def _restored_tables(session: Session, flags: RestoreFlags) -> Iterator[str]:
 def _other_repairs(row: RestoreJob) -> list[RestoreJob]:
     """Return the repairs that may have the same target, including those whose jobs were deleted."""
     related = Q(target_name=row.target_name)
-    if row.recovery:  # The database may have been renamed.
-        related |= Q(recovery__server_id=row.recovery["server_id"])
+    if row.kind.pitr:  # The database may have been renamed.
+        related |= _on_same_server(row)
     return [job for job in _repairs(related) if job.id != row.id]
 
 
+def _on_same_server(row: RestoreJob) -> Q:
+    return Q(recovery__server_id=str(row.recovery_record.server_id))
+
+
 def _repairs(related: Q) -> list[RestoreJob]:
-    jobs = RestoreJob.objects.filter(related, mode=REPAIR).select_related("database")
+    jobs = RestoreJob.objects.filter(related, kind__in=REPAIRS).select_related("database")
     return [*jobs.defer("log"), *(each.as_job() for each in DeletedRepair.objects.filter(related))]
 
 
 def _has_same_changes(row: RestoreJob, other: RestoreJob) -> bool:
-    ours, theirs = row.repair or {}, other.repair or {}
-    if transactions_of(ours):
-        is_shared = not set(transactions_of(ours)).isdisjoint(transactions_of(theirs))
-        return is_shared and _server_id(row) == _server_id(other)
-    return (ours.get("preview_id") or str(row.id)) in (str(other.id), theirs.get("preview_id"))
+    ours, theirs = row.repair_record, other.repair_record
+    if ours.transactions:
+        is_shared = not set(ours.transactions).isdisjoint(theirs.transactions)
+        return is_shared and row.recovery_record.server_id == other.recovery_record.server_id
+    return (ours.preview_id or str(row.id)) in (str(other.id), theirs.preview_id)
 
 
 def _has_same_target(row: RestoreJob, other: RestoreJob) -> bool:
@@ -230,11 +232,7 @@ def _has_same_target(row: RestoreJob, other: RestoreJob) -> bool:
 
 def _is_in_effect(row: RestoreJob) -> bool:
     """Return whether a job has recorded changes, of which its Undo has not taken all back."""
-    repair = row.repair or {}
-    if not repair.get("result") or repair.get("stopped_by_conflicts"):
+    repair = row.repair_record
+    if not repair.result or repair.stopped_by_conflicts:
         return False
-    return row.undone_at is None or bool((repair.get("undo") or {}).get("conflicts"))
-
-
-def _server_id(row: RestoreJob) -> str | None:
-    return row.recovery["server_id"] if row.recovery else None
+    return row.undone_at is None or bool(repair.undo.get("conflicts"))

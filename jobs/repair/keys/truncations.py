@@ -9,6 +9,7 @@ from enum import Enum, auto
 from django.db.models import QuerySet
 
 from jobs.errors import ServiceError
+from jobs.kinds import RECOVERY
 from jobs.models import RecoveryPoint, RestoreJob
 from jobs.models.history import Status
 from jobs.models.pitr import PointKind
@@ -63,10 +64,10 @@ def _restored_times(order: RepairOrder, since: datetime) -> Iterator[datetime]:
 def first_undone_point(job: RestoreJob) -> RecoveryPoint | None:
     """Return the first drop or truncation of a table that a completed recovery has taken back, if any."""
     is_in_effect = job.status == Status.COMPLETED and not job.undone_at
-    if not (job.recovery and is_in_effect and job.mode in GOING_BACK) or job.flags.get("as_table"):
+    if not (job.kind is RECOVERY and is_in_effect and job.mode in GOING_BACK) or job.flags.get("as_table"):
         return None
     try:
-        server, source, at, point = recorded_target(job.recovery)
+        server, source, at, point = recorded_target(job)
     except ServiceError:  # Its server or its recovery point is gone.
         return None
     start = point.time if point else at

@@ -1,6 +1,6 @@
 """A request for a repair, and its record in the job's history row.
 
-The keys of the `repair` column are public, because a job's JSON includes it. It contains no row values.
+`jobs.models.records.RepairRecord` reads that record.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import Any
 from uuid import UUID
 
 from jobs.errors import ServiceError
+from jobs.kinds import PREVIEW, PREVIEWS, REPAIR, REPAIRS, WAL_PREVIEW, WAL_REPAIR, JobKind
 from jobs.models import Database, RestoreJob
-from jobs.models.history import PREVIEW
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.policy import Policy
@@ -57,6 +57,16 @@ class RepairOrder:
     accept: Sequence[str] = ()
 
     @property
+    def is_preview(self) -> bool:
+        return self.mode == PREVIEW.mode
+
+    @property
+    def kind(self) -> JobKind:
+        if self.is_preview:
+            return WAL_PREVIEW if self.source.server else PREVIEW
+        return WAL_REPAIR if self.source.server else REPAIR
+
+    @property
     def pending_selections(self) -> list[RepairSelection]:
         """The selections to apply to the changes. Transactions are always read and stored whole."""
         if self.source.is_exact and not self.selection.is_empty:
@@ -66,7 +76,7 @@ class RepairOrder:
     @property
     def replays_unlocked(self) -> bool:
         """Whether the job replays WAL before it locks the target, so that other jobs need not wait."""
-        return self.mode == PREVIEW and self.source.server is not None
+        return self.kind is WAL_PREVIEW
 
     @property
     def effect(self) -> str:
@@ -88,7 +98,7 @@ class RepairOrder:
         """Return an unsaved history row, without its id and owner."""
         source = self.source
         repair: dict[str, Any] = {
-            "preview": self.mode == PREVIEW,
+            "preview": self.is_preview,
             **source.as_dict(),
             "period": list(map(iso_time, source.span(self.database))),
             **self.selection.as_dict(),
@@ -102,6 +112,7 @@ class RepairOrder:
             "undo": None,
         }
         return RestoreJob(
+            kind=self.kind,
             database=self.database,
             database_name=self.database.name,
             target_name=self.target_name,
@@ -116,29 +127,30 @@ class RepairOrder:
 
 def recorded_order(row: RestoreJob, conditions: Filter | None = None) -> RepairOrder:
     """Return the order of a job, given its filter. Raise `ServiceError` if its source or target is gone."""
-    if row.repair is None:
+    if row.kind not in (*REPAIRS, *PREVIEWS):
         raise ServiceError(f"Job {row.id} is not a repair or its preview.")
     if row.database is None:
         raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
     conditions = conditions or Filter()
-    records = row.repair.get("added_selections", ())
+    repair = row.repair_record
+    records = repair.added_selections
     added = map(RepairSelection.from_dict, records, conditions.added or [Filter()] * len(records))
     return RepairOrder(
         row.database,
         row.mode,
         row.target_name,
         recorded_source(row),
-        RepairSelection.from_dict(row.repair, conditions),
-        Policy.from_dict(row.repair),
+        RepairSelection.from_dict(repair.options, conditions),
+        Policy.from_dict(repair.options),
         row.flags,
-        preview_id=uuid_or_none(row.repair["preview_id"]),
+        preview_id=uuid_or_none(repair.preview_id),
         added_selections=tuple(added),
     )
 
 
-def recorded_report(repair: Mapping[str, Any] | None, key: str = "result") -> RepairReport | None:
-    """Return the counts in a job's `repair` column, or with the key "undo" those of its last Undo or Redo."""
-    return RepairReport.from_dict(repair[key]) if repair and repair.get(key) else None
+def recorded_report(report: dict[str, Any]) -> RepairReport | None:
+    """Return the `result` or `undo` of a job's record, if it has one."""
+    return RepairReport.from_dict(report) if report else None
 
 
 def format_counts(report: RepairReport) -> str:

@@ -10,9 +10,10 @@ from typing import Any, ClassVar
 
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint, RestoreJob
+from jobs.models.records import RepairRecord
 from jobs.pitr.recovery.record import describe_request, recorded_target
 from jobs.pitr.transactions.summary import DroppedColumn, TransactionId
-from jobs.repair.engine.repeats import period_of, transactions_of
+from jobs.repair.engine.repeats import period_of
 from jobs.repair.selections.selection import RepairSelection
 from jobs.restore.enqueue import describe_backup
 from jobs.times import format_time
@@ -83,7 +84,7 @@ class Source(ABC):
 
     @property
     def method(self) -> str:
-        return method_of(self.as_dict())
+        return method_of(RepairRecord.read(self.as_dict()))
 
     @property
     def backups(self) -> list[BackupJob]:
@@ -220,46 +221,43 @@ class Transactions(Source):
         }
 
 
-def method_of(repair: Mapping[str, Any]) -> str:
+def method_of(repair: RepairRecord) -> str:
     """Return the sentences that say what the source in a job's `repair` column can take back."""
-    if transactions_of(repair):
+    if repair.transactions:
         return f"{REVERTS} {ONLY_DATABASE}"
-    return f"{COMPARES_PERIOD if repair.get('until') else COMPARES_LIVE} {ONLY_DATABASE}"
+    return f"{COMPARES_PERIOD if repair.until else COMPARES_LIVE} {ONLY_DATABASE}"
 
 
 def recorded_source(row: RestoreJob) -> Source:
     """Return the source of a repair's job, or raise `ServiceError` if it is gone."""
-    repair = row.repair or {}
-    if row.stored_backup is None and (row.recovery is None or repair["backup_id"]):
+    repair = row.repair_record
+    if row.stored_backup is None and (not row.kind.pitr or repair.backup_id):
         raise ServiceError(f"The source of job {row.id}, {row.source_name!r}, no longer exists.")
     server, database_name, point = None, "", None
-    if row.recovery:
-        server, database_name, _, point = recorded_target(row.recovery)
-    if server and (ids := transactions_of(repair)):
+    if row.kind.pitr:
+        server, database_name, _, point = recorded_target(row)
+    if server and repair.transactions:
+        first_commit_at, last_commit_at = period_of(row)
         return Transactions(
             name=row.source_name,
             server=server,
             database_name=database_name,
-            ids=list(map(TransactionId.parse, ids)),
-            first_commit_at=datetime.fromisoformat(repair["at"]),
-            last_commit_at=period_of(row)[1],
-            summary=repair["summary"] or "",
-            database_oid=repair["database_oid"] or 0,
-            forces_replay=repair.get("replay", False),
+            ids=list(map(TransactionId.parse, repair.transactions)),
+            first_commit_at=first_commit_at,
+            last_commit_at=last_commit_at,
+            summary=repair.summary,
+            database_oid=repair.database_oid,
+            forces_replay=repair.replay,
         )
-    start = State(row.stored_backup, _parse_time(repair["at"]), point)
+    start = State(row.stored_backup, repair.at, point)
     source = OldState(name=row.source_name, server=server, database_name=database_name, start=start)
-    return source.until(_recorded_end(row, repair["until"])) if repair.get("until") else source
+    return source.until(_recorded_end(row, repair.until)) if repair.until else source
 
 
 def _recorded_end(row: RestoreJob, until: Mapping[str, Any]) -> State:
     if until["backup_id"] is None:
-        return State(at=_parse_time(until["at"]))
+        return State(at=datetime.fromisoformat(until["at"]) if until["at"] else None)
     backup = BackupJob.objects.filter(id=until["backup_id"]).first()
     if backup is None:
         raise ServiceError(f"The later backup of job {row.id}, {until['name']!r}, no longer exists.")
     return State(backup)
-
-
-def _parse_time(text: str | None) -> datetime | None:
-    return datetime.fromisoformat(text) if text else None

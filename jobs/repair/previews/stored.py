@@ -61,8 +61,7 @@ def put_filter(job_id: UUID, order: RepairOrder) -> None:
 
 def load_filter(row: RestoreJob) -> Filter:
     """Return the job's conditions. Raise `Conflict` if they have expired."""
-    texts, repair = load_document(row.id, FILTER), row.repair or {}
-    selections = [repair, *repair.get("added_selections", ())]
+    texts, selections = load_document(row.id, FILTER), row.repair_record.selections
     if texts is None and any(one.get("where_columns") or one.get("where_new_columns") for one in selections):
         raise Conflict(f"The `--where` values of job {row.id} were deleted after a day. Start a new repair.")
     if texts is None:
@@ -188,7 +187,7 @@ def find_changes(row: RestoreJob) -> RestoreJob | None:
         if _is_from_another_release(job_id):
             continue
         holder = RestoreJob.objects.filter(id=job_id).first()
-        if holder and _is_reliable(holder) and (_forces_replay(holder) or not _forces_replay(row)):
+        if holder and _is_reliable(holder) and (holder.repair_record.replay or not row.repair_record.replay):
             return holder
     return None
 
@@ -197,10 +196,6 @@ def _is_from_another_release(job_id: UUID) -> bool:
     """Return whether a version of pgbr with other checks has stored the job's changes."""
     has_changes = _unexpired().filter(job_id=job_id, part=FILES).exists()
     return has_changes and load_document(job_id, RELEASE) != __version__
-
-
-def _forces_replay(row: RestoreJob) -> bool:
-    return bool(row.repair and row.repair.get("replay"))
 
 
 def require_reliable_preview(preview_id: UUID | None) -> None:
@@ -222,7 +217,7 @@ def require_reliable_preview(preview_id: UUID | None) -> None:
 
 def _is_reliable(row: RestoreJob) -> bool:
     # Only the changes of a job that has recorded its base backup include the override's warning.
-    if settings.ALLOW_UNSAFE_INCREMENTALS and row.recovery and row.recovery["base_backup_id"]:
+    if settings.ALLOW_UNSAFE_INCREMENTALS and row.recovery_record.base_backup_id:
         return True
     return assess(row) == BaseSafety.SAFE
 

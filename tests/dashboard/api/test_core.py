@@ -113,10 +113,7 @@ django.setup()
 from django.conf import settings
 from django.core.management import call_command
 from django.urls import reverse
-from django.utils.module_loading import import_string
-import jobs.kinds, dashboard.management.commands.runworker
-for path in [*(kind.processor for kind in jobs.kinds.KINDS), *(duty[0] for duty in settings.UPKEEP_DUTIES)]:
-    import_string(path)
+import dashboard.management.commands.runworker
 print("in a worker:", sorted({"ninja", "pydantic"} & set(sys.modules)))
 import pgbr.wsgi  # Its forms read their settings from pydantic models.
 reverse("settings")

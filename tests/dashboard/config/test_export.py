@@ -14,7 +14,7 @@ from dashboard.config.references import ORDER, own_rows
 from dashboard.config.toml_text import format_table
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage
-from jobs.databases.metadata_database import REGISTRATION_ID
+from jobs.connections.metadata_database import REGISTRATION_ID
 from jobs.models import BackupJob, Database, Storage
 from tests.conftest import StartWorker
 from tests.dashboard.config.conftest import PASSWORD, Apply

@@ -77,4 +77,4 @@ def test_invalid_config_lets_an_existing_instance_start_and_shows_on_the_overvie
     assert "databases.shop.protectd" in client.get("/admin/").text
     file.write_text(SHOP)
     call("migrate")
-    assert "The configuration file was not applied" not in client.get("/admin/").text
+    assert "was not applied" not in client.get("/admin/").text

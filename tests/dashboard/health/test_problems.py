@@ -7,16 +7,19 @@ from collections.abc import Iterator
 import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
-from pytest_django.fixtures import Settings
 
 from dashboard.health import problem_kinds as kinds
-from dashboard.health.detectors.databases import overview_problems
 from dashboard.health.doctor.run import check_problems
+from dashboard.health.notifying import current_alerts
+from dashboard.health.overview import overview_problems
+from dashboard.health.pitr_kinds import PITR_KINDS
 from dashboard.health.problem_kinds import Notice, ProblemKind, Severity
-from dashboard.health.problems import Problem, Scope, current_alerts
+from dashboard.health.problems import Problem, Scope
 from dashboard.monitoring.metrics import render_metrics
+from jobs.access.audit import record_event
+from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage
-from jobs.models import Storage
+from jobs.models import BackupJob, Database, Storage
 from jobs.models.notification import EventKind
 from jobs.runtime.finding import Level
 from tests.dashboard.pages.conftest import browser
@@ -37,11 +40,11 @@ def heat_problems(_: Scope) -> Iterator[Problem]:
 
 
 def listed(user: User, kind: ProblemKind) -> list[Problem]:
-    return [one for one in overview_problems(user, Scope(user), []) if one.kind is kind]
+    return [one for one in overview_problems(user, Scope(user)) if one.kind is kind]
 
 
-def test_one_detector_and_one_row_reach_all_four_interfaces(settings: Settings, user: User) -> None:
-    settings.PROBLEM_DETECTORS = [f"{__name__}.heat_problems"]
+def test_one_detector_and_one_row_reach_all_four_interfaces(monkeypatch, user: User) -> None:
+    monkeypatch.setattr("dashboard.health.current.DETECTORS", [heat_problems])
 
     assert "{sda}</a> is too hot" in browser(user).get("/admin/").text
     (alert,) = current_alerts()
@@ -76,5 +79,30 @@ def test_a_storage_that_only_denies_deletion_is_listed_but_not_notified(user: Us
 
 def test_every_kind_has_its_own_key() -> None:
     rows = [row for row in vars(kinds).values() if isinstance(row, ProblemKind)]
-    keys = [row.key for row in (*rows, *kinds.PITR_KINDS.values())]
+    keys = [row.key for row in (*rows, *PITR_KINDS)]
     assert len(set(keys)) == len(keys)
+
+
+def test_only_workers_schedules_and_servers_are_left_to_checks_of_their_own() -> None:
+    rows = [row for row in vars(kinds).values() if isinstance(row, ProblemKind)]
+    left_out = {row for row in rows if not row.check and not row.noun.startswith("Schedule")}
+    assert left_out == {kinds.NO_WORKERS, kinds.QUEUE_WITHOUT_WORKER, kinds.NO_UPKEEP}
+
+
+def test_a_failed_manual_backup_fails_doctor_and_is_counted_in_the_metrics(database, user: User) -> None:
+    Database.objects.update(sealed_url=encrypt("postgresql://app@127.0.0.1:1/shop"))
+    BackupJob.objects.create(
+        user=user, database=database, status="failed", error="The disk is full.", completed_at=Now()
+    )
+
+    assert [one.detail for one in listed(user, kinds.BACKUP_FAILED)] == ["The disk is full."]
+    assert [one.level for one in check_problems() if "The disk is full." in one.detail] == [Level.FAILED]
+    assert b'pgbr_problems{kind="backup_failed",level="problem"} 1.0' in render_metrics()
+
+
+def test_a_rejected_configuration_file_fails_doctor_and_is_hidden_from_other_users(settings, user) -> None:
+    settings.PGBR_CONFIG = "/etc/pgbr.toml"
+    record_event("fail to apply", "configuration file", "pgbr.toml", by=None, errors=["Unknown key."])
+
+    assert [one.level for one in check_problems() if "Unknown key." in one.detail] == [Level.FAILED]
+    assert listed(user, kinds.CONFIG_REJECTED) == []

@@ -7,7 +7,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.access.secrets import decrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import Database
 from pgbr.postgres.servers.free_port import free_port
 from tests import servers

@@ -10,8 +10,8 @@ import pytest
 from django.contrib.auth.models import User
 from psycopg import sql
 
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
 from schedules.models import Schedule
 from tests import servers

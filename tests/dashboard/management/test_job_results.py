@@ -10,8 +10,9 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from dashboard.health import notifying
 from jobs.models import BackupJob, Notification, NotificationTarget, RestoreJob
-from jobs.notifications import message, outbox
+from jobs.notifications import message
 from jobs.notifications.message import Message
 from schedules.drills import enqueue_due_drills
 from schedules.health import health_by_schedule
@@ -37,7 +38,7 @@ def notified(user: User, job_id: str) -> tuple[dict[str, Any], str]:
     NotificationTarget.objects.get_or_create(user=user, name="ops", defaults=defaults)
 
     def collected() -> Notification | None:
-        outbox.collect_job_events()  # does nothing while the worker's maintenance process is collecting
+        notifying.collect_job_events()  # does nothing while the worker's maintenance process is collecting
         return Notification.objects.filter(facts__job=job_id).first()
 
     row = until(collected, "the notification is in the outbox")

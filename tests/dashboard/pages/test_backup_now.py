@@ -8,7 +8,7 @@ from django.utils import timezone
 from dashboard.pages.backups.forms import BackupForm
 from dashboard.pages.common.option_form import initial_values
 from jobs.backup.enqueue import DOUBLE_CLICK_WINDOW
-from jobs.databases.conninfo import save_server_facts
+from jobs.connections.conninfo import save_server_facts
 from jobs.models import BackupJob, QueuedJob
 from jobs.queue.claim import claim
 from jobs.services import backup_at_once

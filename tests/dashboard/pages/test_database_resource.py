@@ -9,7 +9,7 @@ from django.contrib.auth.models import User
 
 from dashboard.resources.databases import DATABASES
 from jobs.access.roles import Role, set_role
-from jobs.databases.metadata_database import PLACEHOLDER_URL, REGISTRATION_ID, own_conninfo
+from jobs.connections.metadata_database import PLACEHOLDER_URL, REGISTRATION_ID, own_conninfo
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
 from jobs.models import ActivityEvent, Database
 from pgbr.util.ssh.keys import generate_private_key, public_key

@@ -8,7 +8,7 @@ from django.urls import reverse
 
 from jobs.access.roles import Role, set_role
 from jobs.access.secrets import decrypt
-from jobs.databases.conninfo import save_server_facts
+from jobs.connections.conninfo import save_server_facts
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob
 from tests import servers
 from tests.dashboard.pages.conftest import PASSWORD, Belongings

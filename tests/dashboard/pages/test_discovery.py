@@ -11,8 +11,8 @@ from django.contrib.messages import get_messages
 from django.db.models.functions import Now
 
 from jobs.access.secrets import encrypt
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
 from schedules import services
 from tests import servers

@@ -12,6 +12,7 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.urls import reverse
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.access.secrets import encrypt
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob
 from jobs.queue.claim import claim
@@ -32,7 +33,7 @@ def run(call: Call, queue: str, *arguments: str) -> str:
     said = call(f"enqueue_{queue}", *arguments)
     assert said.code == 0, said
     (job,) = claim(queue, 1, "tests")
-    thread = threading.Thread(target=JobRun(job).run, daemon=True)
+    thread = threading.Thread(target=JobRun(job, KindProcessor()).run, daemon=True)
     thread.start()
     thread.join(180)
     return str(job.id)

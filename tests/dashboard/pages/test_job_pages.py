@@ -16,7 +16,8 @@ from dashboard.pages.common.progress import job_progress
 from dashboard.pages.restore.detail import format_restore_command
 from jobs.access.roles import Role, set_role
 from jobs.catalog.storages import default_storage
-from jobs.databases.conninfo import save_server_facts
+from jobs.connections.conninfo import save_server_facts
+from jobs.kinds import BACKUP, MIGRATION, RESTORE
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -57,17 +58,25 @@ def made(ada: Belongings, status: str, **columns: Any) -> BackupJob:
 
 
 def test_job_progress_is_formatted_as_percentage_table_rate_and_eta() -> None:
-    told = job_progress(BackupJob(progress=FIRST | {"eta": 12, "tables_done": 3, "tables": 12}))
+    told = job_progress(BackupJob(kind=BACKUP, progress=FIRST | {"eta": 12, "tables_done": 3, "tables": 12}))
     assert (told.percent, told.what) == ("42 %", "dumping public.orders")
     assert told.figures == ["12.4 MB", "3.10 MB/s", "about 12s left", "3 of 12 tables"]
-    assert job_progress(BackupJob(progress={"phase": "dumping", "table": "dumping x"})).what == "dumping x"
-    assert job_progress(BackupJob(progress={"phase": "dumping", "table": "reading x"})).what == "reading x"
-    assert job_progress(RestoreJob(progress={"errors": 1, "tables": 0})).figures == ["1 error so far"]
+    assert (
+        job_progress(BackupJob(kind=BACKUP, progress={"phase": "dumping", "table": "dumping x"})).what
+        == "dumping x"
+    )
+    assert (
+        job_progress(BackupJob(kind=BACKUP, progress={"phase": "dumping", "table": "reading x"})).what
+        == "reading x"
+    )
+    assert job_progress(RestoreJob(kind=RESTORE, progress={"errors": 1, "tables": 0})).figures == [
+        "1 error so far"
+    ]
 
 
 @pytest.mark.parametrize("progress", NONSENSE)
 def test_malformed_job_progress_is_formatted_without_an_error(progress: Any) -> None:
-    told = job_progress(BackupJob(progress=progress))
+    told = job_progress(BackupJob(kind=BACKUP, progress=progress))
     assert told.percent in ("", "100 %")
     assert told.figures == []
 
@@ -75,13 +84,15 @@ def test_malformed_job_progress_is_formatted_without_an_error(progress: Any) -> 
 @pytest.mark.parametrize(
     ("row", "phases"),
     [
-        (BackupJob(flags={}), []),
-        (BackupJob(flags={"format": "directory"}), ["dumping now", "storing to come"]),
+        (BackupJob(kind=BACKUP, flags={}), []),
+        (BackupJob(kind=BACKUP, flags={"format": "directory"}), ["dumping now", "storing to come"]),
         (
-            MigrationJob(mode="replace", flags={"staged": True, "restore": {"analyze": False}}),
+            MigrationJob(
+                kind=MIGRATION, mode="replace", flags={"staged": True, "restore": {"analyze": False}}
+            ),
             ["dumping now", "restoring to come", "renaming to come"],
         ),
-        (RestoreJob(flags=[]), []),
+        (RestoreJob(kind=RESTORE, flags=[]), []),
     ],
 )
 def test_job_progress_lists_the_current_and_upcoming_phases(row: BackupJob, phases: list[str]) -> None:

@@ -99,7 +99,9 @@ def test_activity_page_lists_the_users_database(ada: Belongings) -> None:
 
 
 def test_queue_list_labels_a_drill_as_a_drill(ada: Belongings) -> None:
-    QueuedJob.objects.update(queue="restore", payload={"mode": "drill", "database_name": "shop"})
+    QueuedJob.objects.update(
+        queue="restore", kind="drill", payload={"mode": "drill", "database_name": "shop"}
+    )
     assert ">Drill</a>" in ada.client.get("/admin/jobs/queuedjob/").content.decode()
 
 

@@ -19,8 +19,8 @@ from dashboard.pages.common.option_labels import MODE_CHOICES, TRANSFER_METHODS,
 from dashboard.pages.migrate.forms import MigrationTargetForm
 from dashboard.pages.pitr.recovery_form import RecoveryForm, RecoveryOptionsForm
 from dashboard.pages.restore.forms import RestoreOptionsForm
-from jobs.migrate.dump_options import DUMP_OPTIONS, prefix_dump_flags
-from jobs.migrate.processor import migration_dump_flags
+from jobs.kinds import BACKUP, RECOVERY, RESTORE
+from jobs.migrate.dump_options import DUMP_OPTIONS, migration_dump_flags, prefix_dump_flags
 from jobs.models import BackupJob, RestoreJob
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dump.options import BY_NAME, FIELDS
@@ -123,7 +123,7 @@ def test_every_control_that_replaces_a_command_exists() -> None:
 def test_templates_show_no_message_without_converting_its_flags_and_commands() -> None:
     message = r"\{\{ (?:\w+\.)*(?:\w+_)?(?:error|remedy|warning|blocker|refusal|reason|failure)[| ][^}]*"
     # These show no job's or service's advice, or are about a file that is applied in a shell.
-    exempt = re.compile(r"users/|teams/|notifications/|config_errors|report")
+    exempt = re.compile(r"users/|teams/|notifications/|report")
     folder, raw = Path(settings.BASE_DIR, "templates"), []
     for path in folder.rglob("*.html"):
         if not exempt.search(str(path.relative_to(folder))):
@@ -139,7 +139,10 @@ def test_option_forms_show_no_flags() -> None:
 
 def test_job_page_shows_flags_as_form_labels_and_escapes_other_text() -> None:
     text = "<b>x</b> `--role <i>` `--table`"
-    for row, label in ((RestoreJob(), LABELS["tables"]), (BackupJob(), BY_NAME["tables"].label)):
+    for row, label in (
+        (RestoreJob(kind=RESTORE), LABELS["tables"]),
+        (BackupJob(kind=BACKUP), BY_NAME["tables"].label),
+    ):
         row.status, row.error, row.warnings = "failed", text, [text]
         page = render_to_string("common/job_state.html", {"row": row})
         assert page.count(f"&lt;i&gt;” “{label}”") == 2
@@ -192,7 +195,7 @@ def test_recovery_advice_names_only_controls_of_the_recovery_form() -> None:
 
 
 def test_a_failed_recovery_names_the_options_as_its_form_does() -> None:
-    row = RestoreJob(status="failed", recovery={}, error="Use `--no-owner` or `--mode new`.")
+    row = RestoreJob(kind=RECOVERY, status="failed", recovery={}, error="Use `--no-owner` or `--mode new`.")
     page = render_to_string("common/job_state.html", {"row": row})
     assert "Use “No owners” or “Scope: The whole database" in page
 

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from jobs.access.roles import Role, set_role
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import Database, MigrationJob
 from tests import servers
 from tests.dashboard.pages.conftest import Belongings

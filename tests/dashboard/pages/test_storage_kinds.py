@@ -15,8 +15,8 @@ from dashboard.accounts.ownership_transfer import TransferBlocked, transfer_owne
 from dashboard.accounts.transfer_scope import TransferScope
 from dashboard.resources.storages import STORAGES
 from jobs.access.secrets import decrypt
-from jobs.backup.offsite import is_remote
 from jobs.catalog.copier.same_location import Location
+from jobs.catalog.offsite import is_remote
 from jobs.catalog.sweep.orphans import same_location_ids
 from jobs.errors import Forbidden, InvalidValue
 from jobs.models import ActivityEvent, Storage

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from tests.documents.guides.new_server import give_shop_to_web, name_servers
 
 pytestmark = pytest.mark.slow

@@ -14,6 +14,7 @@ from django.contrib.auth.models import User
 from django.db import connections
 from pytest_django.fixtures import Settings
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage, store_for
@@ -116,7 +117,7 @@ class Backups:
 
     def start(self) -> threading.Thread:
         """Claim the due backup jobs and run them in a new thread."""
-        runs = [JobRun(job) for job in claim("backup", 50, "tests")]
+        runs = [JobRun(job, KindProcessor()) for job in claim("backup", 50, "tests")]
         self.runs += runs
 
         def work() -> None:

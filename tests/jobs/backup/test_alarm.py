@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from django.test import Client
 
-from dashboard.health.problems import current_alerts
+from dashboard.health.notifying import current_alerts
 from jobs.models import BackupJob
 from jobs.notifications.problems import Alert
 from tests.jobs.backup.conftest import Backups, MakeSource, Source

@@ -12,6 +12,7 @@ import pytest
 from django.contrib.auth.models import User
 from psycopg import sql
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.backup import concurrency_limit, processor
 from jobs.backup import globals as server_globals
 from jobs.backup.fingerprinter import Fingerprinter
@@ -139,7 +140,9 @@ def test_concurrent_backups_of_a_server_share_one_run_of_pg_dumpall(
     monkeypatch.setattr(server_globals, "SHARED_RUN_SECONDS", PATIENCE)
     for url in (quiet.url, quiet.server.create_database("second"), quiet.server.create_database("third")):
         backups.order(backups.register(url))
-    threads = [threading.Thread(target=JobRun(job).run) for job in claim("backup", 5, "tests")]
+    threads = [
+        threading.Thread(target=JobRun(job, KindProcessor()).run) for job in claim("backup", 5, "tests")
+    ]
     for thread in threads:
         thread.start()
     for thread in threads:

@@ -15,7 +15,7 @@ from psycopg import sql
 
 from dashboard.pages.backups.forms import DumpForm
 from jobs.backup import packing, parallelism
-from jobs.migrate.processor import migration_dump_flags
+from jobs.migrate.dump_options import migration_dump_flags
 from jobs.models import BackupJob
 from pgbr.crypto import age
 from pgbr.postgres.client.errors import InvalidFlags

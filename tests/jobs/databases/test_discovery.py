@@ -12,8 +12,8 @@ from django.contrib.auth.models import User
 from psycopg import sql
 
 from jobs.access.secrets import encrypt
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import discovery, registration
-from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
 from jobs.databases.editing import unique_name
 from jobs.models import ActivityEvent, Database, RestoreJob

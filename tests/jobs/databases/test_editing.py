@@ -9,8 +9,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
-from jobs.databases.conninfo import conninfo_for
-from jobs.databases.metadata_database import PLACEHOLDER_URL, REGISTRATION_ID
+from jobs.connections.conninfo import conninfo_for
+from jobs.connections.metadata_database import PLACEHOLDER_URL, REGISTRATION_ID
 from jobs.databases.registration import register
 from jobs.models import Database
 from tests.dashboard.api.conftest import client_for

@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.access.secrets import encrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import Database
 from tests import servers
 from tests.dashboard.management.conftest import Call

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from django.urls import reverse
 
-from jobs.databases.conninfo import conninfo_for, encrypt_url
+from jobs.connections.conninfo import conninfo_for, encrypt_url
 from jobs.databases.registration import register
 from jobs.migrate import processor
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration

@@ -13,13 +13,13 @@ from django.urls import reverse
 from dashboard.events.hub import _parse_event
 from dashboard.events.mailbox import StreamMessage
 from dashboard.events.sse import encode_message
+from dashboard.health import notifying
 from dashboard.monitoring.metrics import render_metrics
 from jobs.history.feed.filters import FeedFilter
 from jobs.history.feed.querysets import select_matching
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import MigrationJob, Notification, NotificationTarget, RestoreJob
 from jobs.models.unfinished import UNFINISHED_ROWS, unfinished_sql
-from jobs.notifications import outbox
 from jobs.queue import notify
 from jobs.requests.approval import check_order
 from jobs.restore import apply
@@ -58,7 +58,7 @@ def add_channel(user, *kinds):
 
 
 def notified():
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     return list(Notification.objects.values_list("target__name", "kind"))
 
 

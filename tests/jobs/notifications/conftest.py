@@ -14,6 +14,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from dashboard.health import notifying
 from jobs.access.secrets import encrypt
 from jobs.models import Database, Notification, NotificationTarget, QueuedJob
 from jobs.models.notification import EventKind
@@ -96,8 +97,8 @@ def collect_notifications() -> list[tuple[str, str]]:
 
     They are marked as sent without being delivered.
     """
-    outbox.collect_job_events()
-    outbox.collect_problems()
+    notifying.collect_job_events()
+    notifying.collect_problems()
     new = Notification.objects.filter(sent_at=None).select_related("target")
     found = sorted((message.target.name, str(message.facts["title"])) for message in new)
     new.update(sent_at=Now(), next_attempt_at=None)
@@ -106,8 +107,8 @@ def collect_notifications() -> list[tuple[str, str]]:
 
 def deliver() -> None:
     """Collect and send notifications as the upkeep process does, until none are due."""
-    outbox.collect_job_events()
-    outbox.collect_problems()
+    notifying.collect_job_events()
+    notifying.collect_problems()
     while outbox.send_due():
         pass
 

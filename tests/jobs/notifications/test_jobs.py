@@ -8,9 +8,9 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from dashboard.health import notifying
 from jobs.models import BackupJob, Database, Instance, Notification, QueuedJob
 from jobs.models.instance import instance_key
-from jobs.notifications import outbox
 from tests.jobs.notifications.conftest import ALL, MakeTarget, collect_notifications, ended, later, runs
 from tests.schedules.conftest import MakeSchedule
 
@@ -62,7 +62,7 @@ def test_job_failure_is_still_notified_after_days_without_collecting_notificatio
     ended(database, completed_at=Now() - timedelta(days=2))
     instance_key()
     Instance.objects.update(notified_until=Now() - timedelta(days=3))
-    outbox.collect_problems()
+    notifying.collect_problems()
 
     assert collect_notifications() == [FAILED]
 

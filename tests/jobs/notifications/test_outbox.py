@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 from django.db.models.functions import Now
 
+from dashboard.health import notifying
 from jobs.metadata.sql import fetch_rows
 from jobs.models import Database, Notification, NotificationTarget
 from jobs.notifications import outbox
@@ -51,7 +52,7 @@ def test_failing_notification_is_not_retried_after_a_day(
     make_target()
     sink.answers["/ops"] = [500]
     ended(database)
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     Notification.objects.update(created_at=Now() - timedelta(hours=24))
     deliver()
 
@@ -82,10 +83,10 @@ def test_three_workers_deliver_each_message_once(
         ended(database)
 
     def work() -> None:
-        while outbox.collect_job_events() or Notification.objects.filter(sent_at=None).exists():
+        while notifying.collect_job_events() or Notification.objects.filter(sent_at=None).exists():
             outbox.send_due()
 
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     threads = [in_a_thread(work) for _ in range(3)]
     for thread in threads:
         thread.join(60)
@@ -99,7 +100,7 @@ def test_notification_leased_by_a_dead_worker_is_sent_after_the_lease_expires(
 ) -> None:
     make_target()
     ended(database)
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     assert len(fetch_rows(outbox.LEASE, {"batch": 9, "lease": 60})) == 1
     assert outbox.send_due() == 0
 
@@ -112,7 +113,7 @@ def test_queued_notification_is_dropped_when_its_channel_is_disabled(
 ) -> None:
     make_target()
     ended(database)
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     NotificationTarget.objects.update(enabled=False)
 
     assert outbox.send_due() == 0
@@ -124,7 +125,7 @@ def test_notifications_older_than_30_days_are_purged(database: Database, make_ta
     make_target()
     ended(database)
     ended(database)
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     Notification.objects.filter(pk=Notification.objects.all()[0].pk).update(
         created_at=Now() - timedelta(days=31)
     )

@@ -9,9 +9,9 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from dashboard.health import notifying
 from jobs.catalog.storages import default_storage
 from jobs.models import LastingTrouble, NotificationTarget, Storage
-from jobs.notifications import outbox
 from tests.jobs.notifications.conftest import MakeTarget, collect_notifications, later
 from tests.jobs.notifications.workers import NO_WORKER_ALERT, ROLES, set_running_workers
 from tests.schedules.conftest import MakeSchedule, ago
@@ -135,7 +135,7 @@ def test_new_channel_is_notified_of_an_existing_problem_only_a_day_later(
     make_target: MakeTarget, superuser: User
 ) -> None:
     set_running_workers()
-    outbox.catch_up()
+    notifying.catch_up()
     make_target("root", user=superuser, since=Now() - timedelta(minutes=3))
     assert notifications_after(minutes=4) == []
 

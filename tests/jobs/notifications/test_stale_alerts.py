@@ -7,16 +7,15 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import F
 from django.db.models.functions import Now
-from django.utils.module_loading import import_string
 
+from dashboard.health import notifying
+from dashboard.wiring.upkeep import TASKS
 from jobs.catalog import deletion, download
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.models import LastingTrouble, Notification, PitrServer, Storage
-from jobs.notifications import outbox
 from pgbr.storage.base import StoreError
 from pgbr.storage.local.store import LocalStore
 from pgbr.util import shutdown
@@ -69,9 +68,9 @@ def wait(minutes: float) -> None:
 
 def recheck() -> None:
     """Run the storage tasks that a worker repeats at least once a minute."""
-    for path, _, interval in settings.UPKEEP_DUTIES:
-        if path.startswith("jobs.catalog.sweep.") and interval <= 60:
-            import_string(path)()
+    for task in TASKS:
+        if task.name.startswith("jobs.catalog.sweep.") and task.interval <= 60:
+            task.run()
 
 
 def fail(storage: Storage, network: Proxy, check: str) -> None:
@@ -205,15 +204,15 @@ def test_crash_looping_worker_does_not_suppress_the_wal_streaming_alert() -> Non
 @pytest.mark.parametrize("attempted", [False, True])
 def test_an_undelivered_alert_is_withdrawn_when_its_problem_ends(sink: Monitor, attempted: bool) -> None:
     set_running_workers()
-    outbox.collect_problems()
+    notifying.collect_problems()
     wait(4)
-    assert outbox.collect_problems() == 1
+    assert notifying.collect_problems() == 1
     if attempted:
         sink.answers["/root"] = [500]
         deliver()
         sink.calls.clear()
     set_running_workers(*ROLES)
-    outbox.collect_problems()
+    notifying.collect_problems()
     Notification.objects.exclude(next_attempt_at=None).update(next_attempt_at=Now() - timedelta(hours=1))
     deliver()
     assert titles(sink) == (["A worker is running again"] if attempted else [])

@@ -12,6 +12,7 @@ import psycopg
 import zstandard
 from django.contrib.auth.models import User
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import BackupJob, Database
 from jobs.models.pitr import PitrServer
@@ -66,7 +67,7 @@ def start_queued() -> Running:
 
 
 def start_job(job) -> Running:
-    run = JobRun(job)
+    run = JobRun(job, KindProcessor())
     thread = threading.Thread(target=run.run, daemon=True)
     thread.start()
     return Running(run, thread)

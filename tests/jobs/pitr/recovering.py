@@ -11,8 +11,9 @@ from uuid import UUID
 import psycopg
 from django.contrib.auth.models import User
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.catalog.storages import store_for
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.models import RecoveryPoint, RestoreJob
 from jobs.pitr.points.recovery_points import PointFinder
@@ -103,7 +104,7 @@ class Protected:
 
 def start_queued() -> tuple[JobRun, threading.Thread]:
     (job,) = claim("restore", 2, "tests")
-    run = JobRun(job)
+    run = JobRun(job, KindProcessor())
     thread = threading.Thread(target=run.run, daemon=True)
     thread.start()
     return run, thread

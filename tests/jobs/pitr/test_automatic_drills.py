@@ -8,8 +8,8 @@ from django.db import connection
 from django.urls import reverse
 from django.utils import timezone
 
-from dashboard.health.detectors.pitr import status_with_problems
 from dashboard.health.doctor.pitr_servers import check_pitr
+from dashboard.health.pitr_status import status_with_problems
 from jobs.catalog.encryption import set_encryption
 from jobs.databases.registration import register
 from jobs.drill.recovery import processor as drill_processor

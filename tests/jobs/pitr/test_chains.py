@@ -7,7 +7,8 @@ from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils import timezone
 
-from dashboard.health.detectors.pitr import Kind, problems_of
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import problems_of
 from jobs.access.secrets import encrypt
 from jobs.catalog import trash
 from jobs.catalog.deletion import delete_due
@@ -143,7 +144,7 @@ def test_failed_full_backup_is_reported_until_another_full_one_succeeds(server):
     for parent, expected in ((full, ["Full."]), (None, [])):
         later = put_base(server, 28.5, parent=parent)
         BackupJob.objects.filter(id=later.backup_id).update(created_at=timezone.now())
-        assert reported(server, Kind.BASE_BACKUP_FAILED) == expected
+        assert reported(server, pitr_kinds.BASE_BACKUP_FAILED) == expected
 
 
 def test_retention_keeps_the_ancestors_of_a_kept_incremental_without_their_wal(server):
@@ -155,7 +156,7 @@ def test_retention_keeps_the_ancestors_of_a_kept_incremental_without_their_wal(s
     assert (set(BaseBackup.objects.all()), spans(server)) == (set(kept), [(22.5, 30)])
     assert all(stored.path_of(server, base.backup.storage_key).exists() for base in kept)
     assert lineage.lineage_of(plan_recovery(server, at=day(23)).base) == kept[:3]
-    assert (queued(), reported(server, Kind.BROKEN_CHAIN)) == ([], [])
+    assert (queued(), reported(server, pitr_kinds.BROKEN_CHAIN)) == ([], [])
 
     server.keep_days = 4
     prune(server)
@@ -193,7 +194,7 @@ def test_lost_link_is_reported_and_starts_a_full_backup_while_recoveries_use_its
         delete_due()
         assert not BaseBackup.objects.filter(pk=link.pk).exists()
 
-    (detail,) = reported(server, Kind.BROKEN_CHAIN)
+    (detail,) = reported(server, pitr_kinds.BROKEN_CHAIN)
     assert detail.startswith("2 incrementals cannot be used")
     assert str(link.backup_id) in detail
     with pytest.raises(Conflict, match=str(link.backup_id)):
@@ -213,9 +214,9 @@ def test_lost_full_backup_ends_the_window_of_its_incrementals_until_it_is_back(s
     put_days(server, 27, 29)
     full.backup.copies.update(state="failed")
     prune(server)
-    assert (spans(server), queued(), len(reported(server, Kind.BROKEN_CHAIN))) == ([], ["full"], 1)
+    assert (spans(server), queued(), len(reported(server, pitr_kinds.BROKEN_CHAIN))) == ([], ["full"], 1)
     full.backup.copies.update(state="good")
-    assert (spans(server), reported(server, Kind.BROKEN_CHAIN)) == ([(27.5, 30)], [])
+    assert (spans(server), reported(server, pitr_kinds.BROKEN_CHAIN)) == ([(27.5, 30)], [])
 
 
 def test_incremental_builds_on_the_newest_backup_and_is_refused_if_that_is_unsafe(server, monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.drill.summary import describe_comparison
 from jobs.models import BaseBackup, PitrServer, WalFile
@@ -60,7 +60,10 @@ def test_wrong_chain_stays_out_of_use_and_incrementals_stop_until_a_user_resumes
         assert not workload.is_exact(ask)
     assert "The rows differ in shop.public.t0." in drill(call).error
     server.refresh_from_db()
-    assert [problem.kind for problem in problems_of(server)] == ["drill_failed", "incrementals_stopped"]
+    assert [problem.kind.short_key for problem in problems_of(server)] == [
+        "drill_failed",
+        "incrementals_stopped",
+    ]
     assert queued() == ["full"]
 
     with streaming(server) as streamer:

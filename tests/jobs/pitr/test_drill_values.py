@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from dashboard.health.detectors.pitr import status_with_problems
+from dashboard.health.pitr_status import status_with_problems
 from jobs.drill.recovery import sample as drill_load
 from jobs.drill.recovery.enqueue import request_pitr_drill
 from jobs.drill.summary import describe_comparison

@@ -8,7 +8,7 @@ import pytest
 from django.conf import settings
 from django.db.models import F
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import store_for
 from jobs.drill.recovery import processor as drill_processor
@@ -48,7 +48,7 @@ def drill(shop):
 
 
 def drill_problems(server):
-    return [one.detail for one in problems_of(server) if one.kind == "drill_failed"]
+    return [one.detail for one in problems_of(server) if one.kind.short_key == "drill_failed"]
 
 
 def test_pitr_drill_recovers_the_latest_commit_and_dumps_every_database(shop, call):

@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Conflict, Forbidden, NotFound
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.instance import Instance

@@ -12,10 +12,10 @@ from django.utils import timezone
 
 from jobs.access.roles import Role, set_role
 from jobs.access.secrets import encrypt
+from jobs.alarms.recent import recent_incidents
 from jobs.catalog.storages import default_storage
 from jobs.databases.registration import register
 from jobs.guide.advice import advise
-from jobs.guide.evidence import recent_incidents
 from jobs.guide.proposal import Situation
 from jobs.models import (
     BackupCopy,

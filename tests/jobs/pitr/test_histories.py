@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import psycopg
 import pytest
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from dashboard.resources.databases import DATABASES
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage
@@ -100,7 +100,7 @@ def test_both_wal_histories_of_a_server_reset_to_a_snapshot_are_recovered_and_im
         commit(source)
         after = streamer.catch_up()
     assert run(source, "SELECT slot_name::text FROM pg_replication_slots") == [(new.slot_name,)]
-    (gap,) = [problem for problem in problems_of(new) if problem.kind == "gap"]
+    (gap,) = [problem for problem in problems_of(new) if problem.kind.short_key == "gap"]
     assert old.name.startswith("shop-until-")
     assert old.name in gap.detail
     assert problems_of(old) == []

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.databases.registration import register
 from jobs.pitr.base_backup.lineage import SUMMARIZE_SQL
@@ -58,7 +58,7 @@ def test_refused_incremental_or_lost_link_leads_to_a_full_backup(
 
         stored.path_of(server, link.storage_key).unlink()
         sweep_storage(storage)
-        assert [problem.kind for problem in problems_of(server)] == ["broken_chain"]
+        assert [problem.kind.short_key for problem in problems_of(server)] == ["broken_chain"]
         with recovered(call, source, streamer.catch_up()) as ask:
             assert ask(ORDERS) == [1, 2, 3]
         prune(server)

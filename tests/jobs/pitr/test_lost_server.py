@@ -8,7 +8,7 @@ import pytest
 from django.urls import reverse
 from psycopg import sql
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
 from jobs.pitr.windows import windows_of

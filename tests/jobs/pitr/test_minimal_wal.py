@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
-from dashboard.health.detectors.pitr import Kind, problems_of
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import problems_of
 from jobs.models.pitr import WalGap
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.pitr.setup.enable import disable
@@ -67,7 +68,7 @@ def test_period_with_wal_level_minimal_ends_the_recovery_window_and_a_new_one_fo
         streamer.catch_up()
     (first,) = windows_of(server)
     assert first.end < entered
-    (gap,) = [problem for problem in problems_of(server) if problem.kind is Kind.GAP]
+    (gap,) = [problem for problem in problems_of(server) if problem.kind is pitr_kinds.GAP]
     assert "wal_level=minimal" in gap.detail
 
     run(source, "INSERT INTO t VALUES (4)")

@@ -8,9 +8,8 @@ from django.db.models.functions import Now
 from django.test import Client
 from django.utils import timezone
 
-from dashboard.health.detectors.pitr import problems_of
 from dashboard.health.doctor.pitr_servers import check_pitr
-from dashboard.health.pitr_detectors import server_path
+from dashboard.health.pitr_problems import problems_of, server_path
 from dashboard.monitoring.metrics import collect_metrics
 from jobs.models import BackupCopy, LastingTrouble, Notification, PitrServer, QueuedJob, RestoreJob, WalGap
 from jobs.runtime.finding import Level
@@ -34,7 +33,7 @@ def change(server, **columns):
 
 
 def kinds(server):
-    return [problem.kind for problem in problems_of(server)]
+    return [problem.kind.short_key for problem in problems_of(server)]
 
 
 def ago(**age):

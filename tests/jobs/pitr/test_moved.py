@@ -7,7 +7,7 @@ import pytest
 from django.urls import reverse
 
 from dashboard.health.doctor.pitr_servers import check_pitr
-from dashboard.health.pitr_detectors import server_path
+from dashboard.health.pitr_problems import server_path
 from dashboard.resources.databases import DATABASES
 from jobs.models import PitrServer
 from jobs.pitr.setup.enable import PitrSettings

@@ -11,8 +11,8 @@ import psycopg
 import pytest
 from django.utils import timezone
 
-from dashboard.health.detectors.pitr import problems_of
 from dashboard.health.doctor.pitr_servers import check_pitr
+from dashboard.health.pitr_problems import problems_of
 from jobs.models import BackupJob, PitrServer, WorkerProcess
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.runtime.finding import Level
@@ -60,7 +60,7 @@ def debian():
 
 
 def details(server):
-    return {each.kind: f"{each.detail} {each.remedy}" for each in problems_of(server)}
+    return {each.kind.short_key: f"{each.detail} {each.remedy}" for each in problems_of(server)}
 
 
 @pytest.mark.parametrize("major", [*servers.MAJORS, *servers.NEWER_MAJORS])

@@ -8,8 +8,7 @@ from types import SimpleNamespace
 import pytest
 from django.db.models.functions import Now
 
-from dashboard.health.detectors.pitr import problems_of
-from dashboard.health.pitr_detectors import server_path
+from dashboard.health.pitr_problems import problems_of, server_path
 from jobs.databases.registration import register
 from jobs.models import PitrServer, WalFile, WalGap
 from jobs.pitr.setup import other_hosts
@@ -84,7 +83,7 @@ def check(streamer, lease=timedelta(minutes=1)):
     PitrServer.objects.update(hosts_checked_at=None, leased_until=Now() + lease)
     other_hosts.check_due()
     streamer.server.refresh_from_db()
-    found = [one for one in problems_of(streamer.server) if one.kind == "slot_elsewhere"]
+    found = [one for one in problems_of(streamer.server) if one.kind.short_key == "slot_elsewhere"]
     return "".join(f"{one.detail} {one.remedy}" for one in found)
 
 
@@ -234,7 +233,7 @@ def test_restarts_of_the_preferred_standby_are_not_reported_as_losses_of_the_slo
             store_all(streamer, source, through=standby)
             until(lambda: streamer.step() and not check(streamer), "the slot is dropped")
             assert slots(source) == []
-        assert "slot_dropped" not in [one.kind for one in problems_of(streamer.server)]
+        assert "slot_dropped" not in [one.kind.short_key for one in problems_of(streamer.server)]
 
         source.stop("fast")  # It is known to have no slot.
         assert check(streamer) == ""

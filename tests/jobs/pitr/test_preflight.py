@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import Storage
 from jobs.models.pitr import PitrServer
 from jobs.pitr.setup import preflight

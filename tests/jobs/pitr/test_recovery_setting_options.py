@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from django.urls import reverse
 
-from dashboard.health.pitr_detectors import server_path
+from dashboard.health.pitr_problems import server_path
 from jobs.models import PitrServer
 from jobs.pitr.importing.importer import import_servers
 from jobs.pitr.setup.enable import write_description

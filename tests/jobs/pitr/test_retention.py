@@ -4,11 +4,11 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import F
 from django.utils import timezone
 
+from dashboard.wiring.upkeep import TASKS
 from jobs.catalog.deletion import delete_due
 from jobs.catalog.lost_wal import mark_lost
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
@@ -209,7 +209,7 @@ def test_retention_keeps_a_pinned_base_backup_and_expires_missing_wal_normally(s
 
 
 def test_upkeep_deletes_superseded_partial_wal_files_after_a_delay(server: PitrServer) -> None:
-    assert "jobs.pitr.retention.prune_due" in {path for path, _, _ in settings.UPKEEP_DUTIES}
+    assert "jobs.pitr.retention.prune_due" in {task.name for task in TASKS}
     put_wal(server, 1, 1.5, 29)
     whole = put_wal(server, 1, 2, 30)
     assert prune_due() == 0

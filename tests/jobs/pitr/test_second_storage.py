@@ -12,7 +12,9 @@ from django.db.models import F
 from django.db.models.functions import Now
 from django.test import override_settings
 
-from dashboard.health.detectors.pitr import Kind, problems_of, status_with_problems
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import problems_of
+from dashboard.health.pitr_status import status_with_problems
 from jobs.catalog import deletion
 from jobs.catalog.copier import task as copier
 from jobs.catalog.storage_rules import delete_storage
@@ -88,7 +90,7 @@ def days(start, end):
 
 def trouble(server):
     server = PitrServer.objects.get(pk=server.pk)
-    return "".join(each.detail for each in problems_of(server) if each.kind is Kind.SECOND_COPY)
+    return "".join(each.detail for each in problems_of(server) if each.kind is pitr_kinds.SECOND_COPY)
 
 
 def segment(server, number):

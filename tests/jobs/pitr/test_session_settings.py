@@ -4,7 +4,7 @@ import psycopg
 import pytest
 from django.db import connection
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.databases.registration import register
 from jobs.models import RecoveryPoint
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery

@@ -12,6 +12,7 @@ from django.utils import timezone
 from psycopg import sql
 
 from dashboard.health.doctor.run import check_problems
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.alarms.incident_events import transaction_events
 from jobs.databases.registration import check_connection, register
@@ -173,7 +174,7 @@ def test_a_preview_is_not_described_as_a_restore_that_writes(source, superuser, 
 
     # A repair behind the preview still causes the warning.
     assert 'A repair into "wiki" is already queued' in call(*repair, "--yes").err
-    JobRun(running).run()
+    JobRun(running, KindProcessor()).run()
 
 
 def test_a_row_history_that_keeps_recovery_data_is_called_by_its_name(source, server, superuser, call):

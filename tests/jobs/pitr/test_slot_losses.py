@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.models.pitr import PitrServer
 from jobs.pitr.source import slot_losses
 from tests.alerts import pitr_alerts

@@ -7,7 +7,7 @@ from datetime import timedelta
 import psycopg
 import pytest
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.backup.sink import Sink
 from jobs.databases.registration import register
 from jobs.models import PitrServer, RecoveryPoint

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dashboard.health.detectors import pitr as problems
+from dashboard.health import pitr_problems as problems
 from jobs.access.secrets import encrypt
 from jobs.databases.registration import register
 from jobs.pitr.monitoring.status import status_of
@@ -63,7 +63,11 @@ def test_stalled_or_disconnected_standby_is_reported_and_does_not_extend_the_win
 
             # An idle primary and a stalled receiver look the same, and the warning says so.
             idle = problem_of(streamer, "Nothing is missing if the primary has been idle")
-            assert (idle.kind, idle.is_warning, status_of(server).state) == ("standby", True, "streaming")
+            assert (idle.kind.short_key, idle.is_warning, status_of(server).state) == (
+                "standby",
+                True,
+                "streaming",
+            )
             assert_current_after_a_commit(streamer, source)
 
             ((pid,),) = run(standby, "SELECT pid FROM pg_stat_wal_receiver")
@@ -81,7 +85,7 @@ def test_stalled_or_disconnected_standby_is_reported_and_does_not_extend_the_win
                 proxy.cut()
                 streamer.server.database.sealed_url = encrypt(standby.superuser_url(sources.SHOP))
                 streamer.server.database.save()
-                assert problem_of(streamer, "has received nothing").kind == "not_streaming"
+                assert problem_of(streamer, "has received nothing").kind.short_key == "not_streaming"
                 assert max(windows_of(server)[-1].end, server.caught_up_at) < stalled_at
                 stopped_at = datetime.now(UTC)
             finally:

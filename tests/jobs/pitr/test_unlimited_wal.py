@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from dashboard.health.detectors.pitr import problems_of
+from dashboard.health.pitr_problems import problems_of
 from jobs.pitr.source import logins
 from tests.dashboard.management.conftest import call
 from tests.jobs.pitr.enabling import run
@@ -32,7 +32,7 @@ def test_unlimited_wal_is_a_problem_until_it_is_limited_or_allowed(
         if not has_sql:
             monkeypatch.setattr(logins, "connect_anyhow", lambda _, *rest: logins.connect_physical(*rest))
         (problem,) = problems_after(UNLIMITED, "-1")
-        assert (problem.kind, problem.is_warning) == ("unlimited_wal", False)
+        assert (problem.kind.short_key, problem.is_warning) == ("unlimited_wal", False)
         assert f":{source.port}" in problem.detail
         assert problems_after(re.findall("(?:ALTER|SELECT) .*?;", problem.remedy), "10GB") == []
 

@@ -7,7 +7,7 @@ import pytest
 from django.db.models.functions import Now
 from django.urls import reverse
 
-from dashboard.health.detectors.pitr import Kind
+from dashboard.health import pitr_kinds
 from dashboard.health.doctor.pitr_servers import check_pitr
 from jobs.catalog.deletion import delete_due
 from jobs.errors import ServiceError
@@ -74,7 +74,7 @@ def test_recovery_starts_from_the_last_backup_whose_whole_chain_is_from_fixed_ve
     assert plan_recovery(server, point=drop_table(29.5)).base == chain[start]
     assert plan_commit(server, 1, lsn(29.5)).base == chain[start]
     prune(server)
-    assert (spans(server), queued(), reported(server, Kind.BROKEN_CHAIN)) == ([(24.5, 30)], [], [])
+    assert (spans(server), queued(), reported(server, pitr_kinds.BROKEN_CHAIN)) == ([(24.5, 30)], [], [])
 
 
 def test_stored_incremental_from_after_a_promotion_is_not_used_or_built_on(server):

@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
-from dashboard.health.detectors.pitr import Kind, problems_of
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import problems_of
 from jobs.catalog.storages import store_for
 from jobs.models import PitrServer, RecoveryPoint
 from jobs.pitr.recovery.enqueue import plan_when_stored
@@ -132,4 +133,4 @@ def test_lag_is_a_problem_only_beyond_the_upload_interval(superuser, minutes, is
     since = datetime.now(UTC) - timedelta(minutes=minutes)
     recorded_server(superuser, upload_seconds=3600, caught_up_at=since)
     kinds = [each.kind for each in problems_of(PitrServer.objects.get())]
-    assert (Kind.NOT_STREAMING in kinds) == is_reported
+    assert (pitr_kinds.NOT_STREAMING in kinds) == is_reported

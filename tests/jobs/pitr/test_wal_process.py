@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from django.db import connection
 
+from dashboard.wiring.worker import create_worker
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import Storage
 from jobs.models.pitr import PitrServer, WalGap
@@ -120,5 +121,5 @@ def test_worker_without_access_to_the_wal_storage_still_drops_a_slot_over_the_li
     [(["backup"], False, True), (["restore", "migration"], False, False), (["backup"], True, False)],
 )
 def test_only_backup_queue_workers_without_drain_run_a_wal_streaming_process(queues, drain, streams):
-    children = supervisor.create_supervisor(queues, 1, drain=drain)._children
+    children = create_worker(queues, 1, drain=drain)._children
     assert (supervisor.WAL in [child.role for child in children]) == streams

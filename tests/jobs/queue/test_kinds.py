@@ -1,61 +1,69 @@
-"""The registry of job kinds."""
+"""The registry of job kinds, and the column that stores them."""
 
-from __future__ import annotations
-
-from inspect import signature
-from typing import Any
+from datetime import timedelta
 
 import pytest
-from django.contrib.auth.models import User
-from django.test import Client
-from django.utils.module_loading import import_string
 
+from dashboard.wiring.handlers import HANDLERS, KindProcessor
 from jobs.access.roles import visible_to
+from jobs.errors import ServiceError
 from jobs.history.listing import find_job
-from jobs.kinds import KINDS, PITR_KEY, JobKind, kind_of_payload
+from jobs.history.rerun import rerun_job
+from jobs.kinds import KINDS, PITR_KEY
 from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import HISTORY
 from jobs.queue import history
-from pgbr.postgres.dump.scope import PHYSICAL
+from jobs.queue.claim import claim
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
 
-every_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.label)
+every_kind = pytest.mark.parametrize("kind", KINDS.values(), ids=str)
+# A job of each kind as 1.5.0 writes it: its queue, its mode, and whether it uses point-in-time recovery.
+EARLIER_JOBS = {
+    "backup": ("backup", "", False),
+    "base_backup": ("backup", "", True),
+    "restore": ("restore", "replace", False),
+    "recovery": ("restore", "new", True),
+    "migration": ("migration", "new", False),
+    "drill": ("restore", "drill", False),
+    "recovery_drill": ("restore", "drill", True),
+    "repair": ("restore", "repair", False),
+    "wal_repair": ("restore", "repair", True),
+    "preview": ("restore", "preview", False),
+    "wal_preview": ("restore", "preview", True),
+    "refresh": ("restore", "refresh", False),
+    "row_history": ("restore", "history", True),
+}
 
 
-def queue_job(kind: JobKind, user: User) -> Any:
-    payload: dict[str, Any] = {"database_name": "shop", "mode": kind.mode}
-    if kind.pitr:
-        payload |= {PITR_KEY: "1", "flags": {PHYSICAL: True} if kind.queue == "backup" else {}}
-    return QueuedJob.objects.create(user=user, queue=kind.queue, payload=payload)
+def queue_job(kind, user):
+    payload = {"database_name": "shop", "mode": kind.mode}
+    return QueuedJob.objects.create(user=user, queue=kind.queue, kind=kind, payload=payload)
 
 
-def start(job: Any) -> Any:
+def start(job):
     history.start(job)
-    if job.kind.pitr:
-        RestoreJob.objects.filter(pk=job.pk).update(recovery={})
     return HISTORY[job.queue].objects.get(pk=job.pk)
 
 
-@every_kind
-def test_a_kind_names_an_existing_processor_and_rerun_function(kind: JobKind) -> None:
-    assert callable(import_string(kind.processor)().work)
-    signature(import_string(kind.rerun)).bind("row", by="user")
+def test_every_kind_has_a_handler():
+    assert set(HANDLERS) == set(KINDS.values())
 
 
 @every_kind
-def test_a_job_keeps_its_kind_and_visibility_when_it_starts(kind: JobKind, user: User) -> None:
+def test_a_job_keeps_its_kind_and_visibility_when_it_starts(kind, user):
     job = queue_job(kind, user)
-    row = start(job)
-    assert (job.kind, row.kind) == (kind, kind)
-    for each in (job, row):
+
+    for each in (job, start(job)):
+        assert each.kind is kind
         assert visible_to(user, type(each).objects.all()).exists() is not kind.pitr
 
 
 @every_kind
-def test_the_jobs_page_the_toast_and_the_jobs_own_page_use_the_same_label(
-    kind: JobKind, superuser: User, client: Client
-) -> None:
+def test_the_jobs_page_the_toast_and_the_jobs_own_page_use_the_same_label(kind, superuser, client):
     client.force_login(superuser)
     job = queue_job(kind, superuser)
+
     for _ in ("queued", "running"):
         (line,) = client.get(f"/admin/jobs/all/?type={kind.name}").context["lines"]
         toast = client.get(f"/api/jobs/{kind.queue}/{job.pk}").json()["text"]
@@ -65,16 +73,45 @@ def test_the_jobs_page_the_toast_and_the_jobs_own_page_use_the_same_label(
         start(job)
 
 
+@pytest.mark.parametrize("key", EARLIER_JOBS)
+def test_rows_that_are_written_without_a_kind_get_the_right_one(key, user):
+    queue, mode, is_pitr = EARLIER_JOBS[key]
+    payload = {"mode": mode, PITR_KEY: "1"} if is_pitr else {"mode": mode}
+    columns = {"mode": mode}
+    if queue == "backup":
+        columns = {"flags": {"physical": True} if is_pitr else {}}
+    elif is_pitr:
+        columns["recovery"] = {}
+
+    assert QueuedJob.objects.create(user=user, queue=queue, payload=payload).kind.key == key
+    assert HISTORY[queue].objects.create(user=user, **columns).kind.key == key
+
+
 @pytest.mark.parametrize(
-    ("queue", "payload", "label"),
+    ("queue", "payload", "key"),
     [
-        ("restore", None, "restore"),
-        ("restore", ["drill"], "restore"),
+        ("restore", "drill", "restore"),
+        ("restore", ["drill", PITR_KEY], "restore"),
         ("restore", {"mode": ["drill"]}, "restore"),
         ("restore", {"mode": "replace", PITR_KEY: None}, "recovery"),
         ("backup", {"mode": "drill"}, "backup"),
         ("migration", {"mode": "drill", PITR_KEY: "1"}, "migration"),
     ],
 )
-def test_a_malformed_payload_still_has_a_kind(queue: str, payload: object, label: str) -> None:
-    assert kind_of_payload(queue, payload).label == label
+def test_a_malformed_payload_still_has_a_kind(queue, payload, key, user):
+    assert QueuedJob.objects.create(user=user, queue=queue, payload=payload).kind.key == key
+
+
+def test_a_kind_of_a_later_release_is_listed_for_superusers_and_never_run(superuser, user):
+    job_id = QueuedJob.objects.create(
+        user=user, queue="restore", kind="later", run_at=user.date_joined - timedelta(days=1)
+    ).pk
+    (job,) = claim("restore", 1, "tests")
+
+    with pytest.raises(JobFailed, match="cannot run jobs of the kind 'later'"):
+        KindProcessor().work(job, JobControl())
+    assert find_job(superuser, job_id).as_dict()["kind"] == "later"
+    assert not visible_to(user, RestoreJob.objects.all()).exists()
+    RestoreJob.objects.update(status="failed")
+    with pytest.raises(ServiceError, match="Upgrade it"):
+        rerun_job(job_id, by=superuser)

@@ -17,6 +17,8 @@ from django.utils import timezone
 from psycopg import sql
 from pytest_django.fixtures import Settings
 
+from dashboard.wiring.handlers import KindProcessor
+from dashboard.wiring.upkeep import TASKS
 from jobs.metadata import connections
 from jobs.metadata.sql import fetch_rows
 from jobs.models import BackupJob, Database, QueuedJob, TimelineLine, WorkerProcess
@@ -138,9 +140,11 @@ def test_a_claim_does_not_wait_for_the_history_row_of_a_requeued_job(enqueue: En
 
 
 def test_a_locked_queue_row_neither_stops_other_heartbeats_nor_loses_its_job(enqueue: Enqueue) -> None:
-    process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=2))
+    process = QueueProcess(
+        ProcessIdentity(new_process_name("backup"), "backup", concurrency=2), KindProcessor()
+    )
     blocked, other = jobs = running(enqueue, 2, process.identity.name)
-    process.running = {job.claim_id: JobRun(job) for job in jobs}
+    process.running = {job.claim_id: JobRun(job, KindProcessor()) for job in jobs}
     age_heartbeats()
     with locked(QueuedJob, blocked.id):
         unblocked(process.run_once)
@@ -160,7 +164,7 @@ def test_a_job_waiting_for_its_history_row_leaves_the_shared_connection_to_other
     waiting = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 
     def fail(job: Job) -> None:
-        JobRun(job).control.retry_on_outage(lambda: finish.fail(job, "No route."))
+        JobRun(job, KindProcessor()).control.retry_on_outage(lambda: finish.fail(job, "No route."))
 
     try:
         with ThreadPoolExecutor(1) as pool, locked(BackupJob, blocked.id):
@@ -199,13 +203,13 @@ def test_the_scheduler_postpones_only_the_schedule_that_is_blocked(
 
 
 def test_a_locked_process_row_stops_neither_the_reaper_nor_the_queue_loop(enqueue: Enqueue) -> None:
-    maintenance = upkeep.UpkeepProcess(ProcessIdentity(new_process_name("upkeep"), "upkeep"))
+    maintenance = upkeep.UpkeepProcess(ProcessIdentity(new_process_name("upkeep"), "upkeep"), TASKS)
     queue = ProcessIdentity(new_process_name("backup"), "backup", concurrency=0)
     for identity in (maintenance.identity, queue):
         registry.record_heartbeat(identity)
     (stale,) = running(enqueue, 1)
     age_heartbeats()
-    process = QueueProcess(queue)
+    process = QueueProcess(queue, KindProcessor())
     with locked(WorkerProcess, *WorkerProcess.objects.values_list("id", flat=True)):
         unblocked(maintenance._fast.run_once)
         unblocked(process.run_once)

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import psycopg
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.repair.engine.model.changes import PARTS, SIDES, TEXT_SETTINGS, Changes, rows_file
 from jobs.repair.sources.from_transaction.changes import transaction_changes

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.models import PitrServer
 from jobs.pitr.transactions import TransactionId

@@ -4,7 +4,7 @@ import psycopg
 import pytest
 from django.urls import reverse
 
-from jobs.databases.conninfo import conninfo_for, set_connection
+from jobs.connections.conninfo import conninfo_for, set_connection
 from jobs.errors import InvalidValue
 from jobs.models import CloneRepair, Database
 from schedules.clones.check import check_clones

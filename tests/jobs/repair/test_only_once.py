@@ -14,7 +14,7 @@ from jobs.errors import Conflict, ServiceError
 from jobs.models import QueuedJob, RestoreJob
 from jobs.pitr.recovery import replay
 from jobs.queue import finish
-from jobs.repair import processor
+from jobs.repair import processor, reading
 from jobs.repair.orders.source import State
 from jobs.requests.repair import until_state
 from jobs.runtime.interface import VerdictUnknown
@@ -42,7 +42,7 @@ STEPS = {
     "after the checks": ("after jobs.repair.processor.check_target", UNCHANGED),
     "during the replay": ("after jobs.pitr.recovery.replay.start_feed", UNCHANGED),
     "while reading rows": ("before jobs.repair.sources.from_transaction.versions.load", UNCHANGED),
-    "after the replay": ("after jobs.repair.processor.transaction_changes", UNCHANGED),
+    "after the replay": ("after jobs.repair.reading.transaction_changes", UNCHANGED),
     "after naming the journal": ("after jobs.repair.engine.running.save_history", UNCHANGED),
     "before writing": ("before jobs.repair.engine.operations._write", UNCHANGED),
     "after writing": ("after jobs.repair.engine.operations._write", UNCHANGED),
@@ -198,12 +198,12 @@ def test_worker_killed_during_a_commit_that_is_not_visible_yet_does_not_repair_t
 
 
 def test_preview_that_must_wait_for_its_target_does_not_replay_again(streamed, mistake, monkeypatch):
-    def replay_and_occupy(*arguments, original=processor.transaction_changes):
+    def replay_and_occupy(*arguments, original=reading.transaction_changes):
         assert session.execute("SELECT pg_try_advisory_lock(%s)", [TARGET_LOCK_KEY]).fetchone() == (True,)
         return original(*arguments)
 
     job_id = revert(streamed, mistake, preview=True)
-    monkeypatch.setattr(processor, "transaction_changes", replay_and_occupy)
+    monkeypatch.setattr(reading, "transaction_changes", replay_and_occupy)
     with psycopg.connect(streamed.source.url("shop"), autocommit=True) as session:
         assert run_queued().status == "pending"
     QueuedJob.objects.filter(id=job_id).update(run_at="2000-01-01T00:00Z")

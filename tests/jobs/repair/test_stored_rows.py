@@ -10,12 +10,13 @@ from django.db import connection
 from django.db.models.functions import Now
 from django.utils import timezone
 
+from dashboard.wiring.upkeep import TASKS
 from jobs import services
 from jobs.access.secrets import reencrypt_all
 from jobs.catalog.deletion import backups_in_use
 from jobs.errors import Conflict
 from jobs.models import Database, RepairChunk, RestoreJob
-from jobs.repair import processor
+from jobs.repair import processor, reading
 from jobs.repair.checks.permissions import view_rows
 from jobs.repair.previews import stored
 from jobs.undo.operations import delete_job
@@ -27,7 +28,7 @@ from tests.jobs.repair.ordering import backed_up as backed_up
 
 
 def forbid_reading(monkeypatch):
-    monkeypatch.setattr(processor, "SourceReader", lambda *_: pytest.fail("the backup was read"))
+    monkeypatch.setattr(reading, "SourceReader", lambda *_: pytest.fail("the backup was read"))
 
 
 def test_preview_is_applied_from_its_chunks_after_a_key_rotation(backed_up, monkeypatch, settings):
@@ -71,7 +72,7 @@ def test_rows_are_unreadable_within_a_day_and_are_deleted_by_upkeep_or_with_the_
     values = view_rows(kept, by=user)
     assert [(one.action, one.old[1]) for one in values.samples] == [("none", f"{MARKER}-4")]
     (interval,) = (
-        each[2] for each in settings.UPKEEP_DUTIES if each[0] == "jobs.repair.previews.stored.purge_expired"
+        each.interval for each in TASKS if each.name == "jobs.repair.previews.stored.purge_expired"
     )
     assert values.expires_at + timedelta(seconds=interval) < timezone.now() + timedelta(days=1)
 

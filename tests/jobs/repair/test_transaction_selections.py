@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from jobs.repair import processor
+from jobs.repair import reading
 from jobs.repair.sources import source_reader
 from jobs.runtime.control import JobControl
 from jobs.target.lock import TARGET_LOCK_KEY
@@ -50,7 +50,7 @@ def test_rest_of_a_split_transaction_is_reverted_as_advised_and_without_a_replay
     assert "splits the transaction: other changes to public.cards and public.users stay" in str(
         preview.warnings
     )
-    monkeypatch.delattr(processor, "transaction_changes")
+    monkeypatch.delattr(reading, "transaction_changes")
     part = repairs.repair(f"--apply={preview.id}")
     assert (shop.run(USERS), shop.run(CARDS)) == (["pro0", "free0", "free0"], ["ann 1: ann"])
     assert f"undo {part.id}" in repairs.enqueue(*mistake, "--table=cards").err

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import psycopg
 import pytest
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, Upload
 from jobs.queue.claim import claim
@@ -94,7 +95,7 @@ class Restores:
 
     def run(self, queue: str) -> threading.Thread:
         """Claim the queue's due jobs and run them in a new thread."""
-        runs = [JobRun(job) for job in claim(queue, 50, "tests")]
+        runs = [JobRun(job, KindProcessor()) for job in claim(queue, 50, "tests")]
 
         def work() -> None:
             for run in runs:

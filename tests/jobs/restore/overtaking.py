@@ -22,6 +22,7 @@ from types import FrameType
 from django.db import connection, connections
 from django.utils.module_loading import import_string
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.metadata.connections import close_shared_connection
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, QueuedJob
@@ -199,5 +200,5 @@ def _work(queue: str, name: str, freeze_at: str, trace: Path) -> None:
     threading.settrace(on_call)
     sys.settrace(on_call)
     for job in claim(queue, 1, name):
-        JobRun(job).run()
+        JobRun(job, KindProcessor()).run()
     trace.write_text("\n".join(seen))

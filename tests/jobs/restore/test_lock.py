@@ -16,6 +16,7 @@ from django.db.models.functions import Now
 from django.db.utils import OperationalError
 from psycopg import sql
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.models.history import HISTORY
@@ -54,7 +55,7 @@ def gate(server: servers.TestServer, name: str) -> Iterator[None]:
 
 def start(*queues: str) -> list[threading.Thread]:
     """Start every due job concurrently."""
-    runs = [JobRun(job) for queue in queues for job in claim(queue, 50, "tests")]
+    runs = [JobRun(job, KindProcessor()) for queue in queues for job in claim(queue, 50, "tests")]
     threads = [threading.Thread(target=run.run) for run in runs]
     for thread in threads:
         thread.start()
@@ -107,7 +108,7 @@ def test_jobs_for_a_busy_target_are_not_claimed(restores: Restores, shop: Source
     assert (job.id, claim("migration", 5, "tests")) == (first, [])
     for waiting in QueuedJob.objects.filter(id__in=[second, migration]):
         assert f'another job, which is using "{name}"' in (waiting.last_error or "")
-    JobRun(job).run()
+    JobRun(job, KindProcessor()).run()
     assert [job.id for job in claim("migration", 5, "tests")] == [migration]
     assert claim("restore", 5, "tests") == []
 

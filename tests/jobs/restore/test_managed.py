@@ -8,6 +8,7 @@ import pytest
 from django.db.models.functions import Now
 
 from dashboard.pages.common.option_labels import with_labels
+from dashboard.wiring.handlers import KindProcessor
 from jobs.models import BackupJob, RestoreJob
 from jobs.queue.claim import claim
 from jobs.target import superuser
@@ -242,7 +243,7 @@ def test_resumed_restore_completes_with_a_warning_when_skipped_objects_are_absen
     assert RestoreJob.objects.filter(id=job_id).update(touched_at=Now())
 
     with ThreadPoolExecutor() as pool:
-        pool.submit(JobRun(job).run).result()
+        pool.submit(JobRun(job, KindProcessor()).run).result()
 
     row = completed(RestoreJob.objects.get(id=job_id))
     assert "may have been skipped" in str(row.warnings)

@@ -1,6 +1,6 @@
 """Reading a history in the test's own thread, without a job."""
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.pitr.recovery.replay import Progress
 from jobs.repair.selections.selection import parse_where
 from jobs.row_history.query import HistoryQuery

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.pitr.recovery import server_requirements
 from jobs.row_history.query import HistoryQuery
 from jobs.row_history.reader import check_history

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from django.db.models.functions import Now
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.errors import InvalidValue
 from jobs.models.pitr import CatalogNames, WalFile
 from jobs.pitr.recovery import route_records

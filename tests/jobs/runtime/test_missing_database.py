@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import QueuedJob
 from jobs.queue.claim import claim
@@ -33,7 +34,7 @@ def test_job_for_a_removed_database_reports_its_id_if_the_payload_has_no_name(
 ) -> None:
     enqueue(queue, payload)
     (job,) = claim(queue, 1, "w")
-    in_a_thread(JobRun(job).run)
+    in_a_thread(JobRun(job, KindProcessor()).run)
     close_shared_connection()
     error = QueuedJob.objects.get().last_error or ""
     assert error.startswith(f"The {label} with ID {MISSING} was removed from pgbr.")

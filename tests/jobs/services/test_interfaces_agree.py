@@ -14,7 +14,7 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from jobs.access.secrets import encrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import Database, PitrServer, QueuedJob, Storage
 from pgbr.postgres.options import NEEDS_NEW_WORKER
 from tests import servers

@@ -9,9 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from django.contrib.auth.models import User
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.access.secrets import encrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.models import Database, MigrationJob, QueuedJob
 from jobs.models.queue import IN_QUEUE
 from jobs.queue.claim import claim
@@ -107,7 +108,7 @@ def test_a_migration_and_its_rerun_and_switch_over_need_a_confirmation(operator,
     operator.start("migrations", {"source": "shop", "target": "new", "mode": "replace"}, target)
     (job,) = claim("migration", 1, "tests")
     with ThreadPoolExecutor() as pool:
-        pool.submit(JobRun(job).run).result()
+        pool.submit(JobRun(job, KindProcessor()).run).result()
     row = completed(MigrationJob.objects.get())
     operator.act(row, "again", "job rerun", "rerun", is_queued)
     services.cancel_job(QueuedJob.objects.get(status__in=IN_QUEUE).pk, by=user)

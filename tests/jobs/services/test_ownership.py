@@ -13,8 +13,8 @@ from jobs import services
 from jobs.access.secrets import encrypt
 from jobs.catalog import download, trash
 from jobs.catalog.storages import default_storage
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for
 from jobs.history.rerun import rerun_job
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob, Storage, TimelineLine
 from jobs.services import NotFound, ServiceError

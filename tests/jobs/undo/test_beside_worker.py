@@ -9,7 +9,8 @@ from pkgutil import resolve_name
 import pytest
 from django.conf import settings
 
-from jobs.databases.conninfo import conninfo_for
+from dashboard.wiring.upkeep import TASKS
+from jobs.connections.conninfo import conninfo_for
 from jobs.metadata.connections import close_shared_connection
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupCopy, BackupJob
@@ -64,7 +65,7 @@ class Maintenance:
         assert "Traceback" not in self.worker.text()
         runs = Counter(re.findall(r"maintenance task (\S+) took", self.worker.text()[start:]))
         # The first run that ends may have begun before the command did.
-        return all(runs[path] >= 2 for path, _, _ in settings.UPKEEP_DUTIES)
+        return all(runs[task.name] >= 2 for task in TASKS)
 
 
 @pytest.fixture

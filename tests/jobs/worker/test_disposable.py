@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.health.problems import current_alerts
+from dashboard.health.notifying import current_alerts
 from jobs.models import BackupJob, Database, RestoreJob, Storage, WorkerProcess
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import enqueue_backup

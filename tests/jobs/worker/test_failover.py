@@ -18,6 +18,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.metadata import connections
 from jobs.metadata.sql import fetch_rows
@@ -191,7 +192,9 @@ def test_a_job_claimed_on_the_new_primary_never_reads_from_the_old_one(
     """The shared connection may have passed its last check just before the failover."""
     monkeypatch.setattr(base, "RECHECK_SECONDS", 3600.0)
     monkeypatch.setattr(connections, "PROBE_AFTER_SECONDS", 3600.0)
-    process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
+    process = QueueProcess(
+        ProcessIdentity(new_process_name("backup"), "backup", concurrency=1), KindProcessor()
+    )
     process.run_once()
     with connections.shared_connection():
         assert not Database.objects.exists()

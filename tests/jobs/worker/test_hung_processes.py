@@ -11,6 +11,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.metadata.sql import execute
 from jobs.models import QueuedJob, WorkerProcess
 from jobs.worker.liveness import Liveness
@@ -97,7 +98,9 @@ def test_status_is_503_while_a_queue_has_no_ready_process(start: Start, hang_fil
 
 
 def test_queue_process_does_not_register_as_a_worker_until_it_can_claim_jobs() -> None:
-    process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
+    process = QueueProcess(
+        ProcessIdentity(new_process_name("backup"), "backup", concurrency=1), KindProcessor()
+    )
     execute("ALTER TABLE job_timeline RENAME TO unavailable", {})
     try:
         process.run_once()

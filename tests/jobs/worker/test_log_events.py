@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from django.db import transaction
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs.models import BackupJob
 from jobs.queue import finish
 from jobs.queue.claim import claim
@@ -58,7 +59,7 @@ def test_recipe_finds_a_failed_job_and_its_error(enqueue, caplog, monkeypatch, e
     (job,) = claim("backup", 1, "host:1:aa")
     finish.start(job)
     monkeypatch.setattr(JobRun, "_work", work)
-    JobRun(job).run()
+    JobRun(job, KindProcessor()).run()
 
     log = json_log(caplog)
     (found,) = run_recipe("failed", log)

@@ -5,17 +5,18 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, update_wrapper
 
 import pytest
 from django.db import connection
 from pytest_django.fixtures import Settings
 
+from dashboard.wiring.upkeep import TASKS
 from jobs.metadata.connections import close_shared_connection, close_spare_connection, shared_connection
 from jobs.queue.reap import ReapPause
 from jobs.worker import upkeep
 from jobs.worker.registry import ProcessIdentity
-from jobs.worker.upkeep import TaskLoop, UpkeepProcess, UpkeepTask
+from jobs.worker.upkeep import Task, TaskLoop, UpkeepProcess, UpkeepTask
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -67,10 +68,10 @@ def test_slow_maintenance_tasks_share_limited_connections_without_blocking_quick
     settings: Settings,
 ) -> None:
     paces = [f"pace {number}" for number in range(upkeep.CONNECTION_SLOTS + 2)]
-    settings.UPKEEP_DUTIES = [(f"{__name__}.work", pace, 1.5) for pace in paces]
-    settings.UPKEEP_DUTIES += [(f"{__name__}.look", pace, 0.01) for pace in upkeep.PERSISTENT_GROUPS]
+    tasks = [Task(work, pace, 1.5) for pace in paces]
+    tasks += [Task(look, pace, 0.01) for pace in upkeep.PERSISTENT_GROUPS]
     before = client_pids()
-    with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ())).loops):
+    with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ()), tasks).loops):
         until(lambda: len(slow_task_threads) == upkeep.CONNECTION_SLOTS, "all seats are taken")
         seen = len(looked)
         until(lambda: len(looked) > seen + 20, "the quick ones go on")
@@ -186,12 +187,9 @@ def test_scheduling_continues_while_storage_work_hangs(
         elif hanging == blocked:
             runs.append(1)
 
-    monkeypatch.setattr(upkeep, "import_string", lambda path: partial(task, path))
-    paths = {expected, *blocked}
-    settings.UPKEEP_DUTIES = [
-        (path, group, 0.05) for path, group, _ in settings.UPKEEP_DUTIES if path in paths
-    ]
-    with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ())).loops):
+    chosen = [each for each in TASKS if each.name in {expected, *blocked}]
+    tasks = [Task(update_wrapper(partial(task, each.name), each.run), each.group, 0.05) for each in chosen]
+    with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ()), tasks).loops):
         until(lambda: hanging == blocked, "the storage work hangs")
         try:
             until(lambda: runs, "the scheduling task runs", seconds=10)

@@ -11,7 +11,8 @@ from django.db import DatabaseError, connection
 from django.urls import reverse
 from django.utils import timezone
 
-from dashboard.health.problems import Scope, find_problems
+from dashboard.health.current import find_problems
+from dashboard.health.problems import Scope
 from dashboard.monitoring.metrics import render_metrics
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import store_for

@@ -2,8 +2,8 @@
 
 import pytest
 
+from dashboard.health import notifying
 from jobs.models import ActivityEvent, BackupJob, Notification
-from jobs.notifications import outbox
 from schedules.models import Schedule
 from tests import servers
 from tests.dashboard.api.conftest import client_for
@@ -39,7 +39,7 @@ def test_a_refresh_stops_and_notifies_until_its_schedule_accepts_the_risk(site, 
     stopped = refresh_after_failed_drill(site)
     assert site.sql(EMAILS) == [("tester",)]
     assert "no restore options" not in stopped.error
-    outbox.collect_job_events()
+    notifying.collect_job_events()
     assert "failed its restore drill" in Notification.objects.get().facts["detail"]
 
     assert call(*printed_command(stopped.error), "--user", user.username).code == 0

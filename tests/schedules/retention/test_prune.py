@@ -10,6 +10,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from dashboard.wiring.upkeep import TASKS
 from jobs.catalog import deletion, trash
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
 from jobs.models.storage import CopyState
@@ -263,7 +264,7 @@ def test_pruning_error_in_one_schedule_does_not_stop_the_others(
 
 
 def test_pruning_deletion_and_storage_scans_are_registered_as_maintenance_tasks(settings: Any) -> None:
-    duties = {path: pace for path, pace, _ in settings.UPKEEP_DUTIES}
+    duties = {task.name: task.group for task in TASKS}
     for path in (
         "jobs.catalog.deletion.delete_due",
         "jobs.catalog.expiry.trash_expired",

@@ -4,8 +4,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
-from django.conf import settings
 
+from dashboard.wiring.upkeep import TASKS
 from schedules import cron
 from schedules.models import Schedule
 from schedules.tick import repair_next_runs
@@ -20,7 +20,7 @@ def test_next_run_time_set_a_year_ahead_by_a_wrong_clock_is_repaired(make_schedu
     assert repair_next_runs() == 1
     assert next_of(schedule) == cron.next_run("@daily", "Europe/Berlin", clock())
     assert repair_next_runs() == 0
-    assert "schedules.tick.repair_next_runs" in {path for path, _, _ in settings.UPKEEP_DUTIES}
+    assert "schedules.tick.repair_next_runs" in {task.name for task in TASKS}
 
 
 def test_next_run_repair_skips_due_new_disabled_invalid_and_early_schedules(

@@ -13,7 +13,7 @@ from functools import partial
 from django.db.models import Max, Q
 from django.db.models.functions import Now
 
-from jobs.databases.metadata_database import QueryRunner, run_directly
+from jobs.connections.metadata_database import QueryRunner, run_directly
 from jobs.errors import ServiceError
 from jobs.models.pitr import PitrServer, WalTimeline
 from jobs.pitr.servers import older_servers

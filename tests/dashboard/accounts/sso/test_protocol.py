@@ -14,7 +14,7 @@ from django.contrib.auth.models import User
 from django.contrib.sessions.models import Session
 from django.test import Client
 
-from dashboard.accounts.sso.doctor import check_sso
+from dashboard.health.doctor.sso import check_sso
 from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.models import ActivityEvent
 from jobs.runtime.finding import Level

@@ -39,7 +39,7 @@ def test_doctor_fails_until_a_corrupt_only_backup_has_a_successor(call, back_up,
     dump.write_bytes(dump.read_bytes()[::-1])
     assert call("backups", "verify", "--all").code == 1
     (failure,) = failures(call)
-    assert "'shop' has a corrupt latest backup" in failure
+    assert "shop has a corrupt latest backup" in failure
     back_up()
     assert failures(call) == []
 

@@ -8,12 +8,12 @@ from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.test import Client
 
 from jobs.access.secrets import encrypt
 from jobs.models import BackupCopy, BackupJob, Database, Storage, WorkerProcess
+from jobs.models.base import Queue
 from schedules.models import Schedule
 from tests.dashboard.pages.conftest import browser
 from tests.schedules.conftest import clock
@@ -96,7 +96,7 @@ def new_plan() -> MakePlan:
 
 @pytest.fixture
 def workers(db: None) -> None:
-    for role in (*settings.PROCESSORS, "upkeep"):
+    for role in (*Queue.values, "upkeep"):
         WorkerProcess.objects.create(
             name=role, host="h", pid=1, role=role, concurrency=5, client_majors=[16, 17]
         )

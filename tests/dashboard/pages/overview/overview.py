@@ -5,14 +5,13 @@ from __future__ import annotations
 from django.contrib.auth.models import User
 
 from dashboard.health import database_rows as databases
-from dashboard.health import schedule_summaries as schedules
 from dashboard.health.database_rows import DatabaseRow, DatabaseState
 from dashboard.health.problems import Scope
 from jobs.models import Database
 
 
 def rows(user: User) -> list[DatabaseRow]:
-    return databases.database_rows(user, schedules.summarize_by_database(Scope(user)))
+    return databases.database_rows(Scope(user))
 
 
 def state_of(database: Database) -> DatabaseState:

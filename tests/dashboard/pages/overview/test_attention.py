@@ -13,14 +13,13 @@ from django.utils import timezone
 from pytest_django.fixtures import Settings
 
 from dashboard.health import problem_kinds
-from dashboard.health.detectors import databases as problems
+from dashboard.health.overview import overview_problems
 from dashboard.health.problem_groups import AttentionGroup, group_by_kind
 from dashboard.health.problem_kinds import ProblemKind, Severity
 from dashboard.health.problems import Problem, Scope
 from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, Database, Notification, NotificationTarget, Storage, WorkerProcess
 from tests.dashboard.pages.conftest import browser
-from tests.dashboard.pages.overview import overview
 from tests.dashboard.pages.overview.conftest import MakeDatabase, MakePlan, MakeRun, add_backup_copy
 from tests.schedules.conftest import ago
 
@@ -28,7 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("
 
 
 def items(user: User) -> list[Problem]:
-    return problems.overview_problems(user, Scope(user), overview.rows(user))
+    return overview_problems(user, Scope(user))
 
 
 def of_kind(user: User, kind: ProblemKind) -> list[Problem]:

@@ -12,7 +12,7 @@ from django.urls import reverse
 
 from dashboard.pages.overview.checklist import Step
 from jobs.access.roles import Role, set_role
-from jobs.databases.metadata_database import REGISTRATION_ID
+from jobs.connections.metadata_database import REGISTRATION_ID
 from jobs.models import Database, NotificationTarget, QueuedJob, Storage
 from schedules.models import ScheduleStorage
 from tests.dashboard.pages.conftest import browser

@@ -8,7 +8,7 @@ from django.urls import reverse
 from jobs.access.roles import Role, set_role
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage
-from jobs.databases.conninfo import FAILURE_KEY
+from jobs.connections.conninfo import FAILURE_KEY
 from jobs.errors import Forbidden, NotFound
 from jobs.models import ActivityEvent, Database, QueuedJob, Storage
 from pgbr.crypto import age

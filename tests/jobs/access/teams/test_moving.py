@@ -18,7 +18,7 @@ from jobs.access.roles import Role, set_role
 from jobs.access.secrets import encrypt
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import stored_private_keys
-from jobs.databases.metadata_database import PLACEHOLDER_URL
+from jobs.connections.metadata_database import PLACEHOLDER_URL
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupJob, Database, NotificationTarget, QueuedJob, RestoreJob, Storage
 from jobs.models.team import Team

@@ -17,6 +17,7 @@ from dashboard.health.database_rows import database_rows
 from dashboard.health.detectors.lost import loss_problems
 from dashboard.health.detectors.storages import storage_problems
 from dashboard.health.doctor.run import check_problems
+from dashboard.health.notifying import current_alerts
 from dashboard.health.problems import Scope
 from dashboard.monitoring.endpoints import instance_status
 from dashboard.monitoring.metrics import render_metrics
@@ -81,12 +82,11 @@ def replicate() -> int:
 
 
 def alerts(settings: Settings) -> list[str]:
-    found = [problem for path in settings.NOTIFIED_TROUBLES for problem in import_string(path)()]
-    return [problem.facts.title for problem in found if problem.kind == "storage"]
+    return [problem.facts.title for problem in current_alerts() if problem.kind == "storage"]
 
 
 def state(user: User) -> str:
-    return database_rows(user, {})[0].state
+    return database_rows(Scope(user))[0].state
 
 
 def record_sightings() -> None:

@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from pytest_django import DjangoAssertNumQueries
 
 from jobs.access.secrets import encrypt
-from jobs.backup.offsite import backups_without_offsite_copy
+from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 
 pytestmark = pytest.mark.django_db

@@ -14,7 +14,7 @@ from jobs.access.roles import Role, set_role
 from jobs.catalog.copies import good_copies
 from jobs.catalog.importing.importer import import_backups
 from jobs.catalog.storages import store_for
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, Storage

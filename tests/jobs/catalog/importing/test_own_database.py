@@ -11,13 +11,14 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.catalog.copies import good_copies, sweep_unfinished
 from jobs.catalog.importing.importer import import_backups
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.orphans import OrphanScanner
 from jobs.catalog.sweep.report import SweepReport
-from jobs.databases.conninfo import conninfo_for
+from jobs.connections.conninfo import conninfo_for
 from jobs.metadata.connections import close_shared_connection
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob, Storage, TimelineLine
 from jobs.queue import metadata_restore
@@ -75,14 +76,14 @@ def test_restored_metadata_database_reruns_no_jobs_and_loses_no_backups(
     (job,) = claim("backup", 1, "a worker that is lost")
     waiting = enqueue_restore(RestoreOrder(database, "new", "copy", {}, backup=earlier), by=root)
     own = backups.of(schedule.database, {})
-    in_a_thread(JobRun(job).run)
+    in_a_thread(JobRun(job, KindProcessor()).run)
     later = BackupJob.objects.get(id=running)
     dump = tmp_path / "own.dump"
     dump.write_bytes(backups.artifact(own))
 
     restore_metadata_database(dump)
     assert BackupJob.objects.get(id=running).status == "running"
-    worker = QueueProcess(ProcessIdentity("a new worker", "restore", 5))
+    worker = QueueProcess(ProcessIdentity("a new worker", "restore", 5), KindProcessor())
     in_a_thread(worker.run_once)
     worker._listener.close()
 

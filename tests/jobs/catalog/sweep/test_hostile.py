@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from django.conf import settings
 
+from dashboard.wiring.upkeep import TASKS
 from jobs.catalog import manifest
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep import orphans
@@ -103,7 +103,7 @@ def test_storage_scan_times_out_on_an_endless_listing(nas: Storage, monkeypatch:
     swept = sweep_storage(nas)
     assert "did not finish within" in (swept.error or "")
     assert swept.lost.count == 0, "what was not listed is asked for"
-    paces = {path: pace for path, pace, _ in settings.UPKEEP_DUTIES}
+    paces = {task.name: task.group for task in TASKS}
     assert list(paces.values()).count(paces["jobs.catalog.sweep.task.sweep_due"]) == 1, (
         "nothing else waits for it"
     )

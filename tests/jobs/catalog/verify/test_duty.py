@@ -12,7 +12,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
-from dashboard.health.problems import current_alerts
+from dashboard.health.notifying import current_alerts
 from jobs.catalog import verify
 from jobs.catalog.storages import default_storage
 from jobs.catalog.verify import verify_due

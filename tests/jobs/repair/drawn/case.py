@@ -249,7 +249,7 @@ class Case:
         assert_rows(self.session, live)
         assert tables.next_keys(self.session) == keys, "The preview has moved a sequence."
         self.part_ids: dict[Part, str] = {}
-        for part in recorded_report(self.row.repair).parts:
+        for part in recorded_report(self.row.repair_record.result).parts:
             column = self.column.first_name("".join(part.columns))
             self.part_ids[tables.unqualified(part.table), part.kind, column] = part.id
 
@@ -277,7 +277,7 @@ class Case:
         self._run_job(skip_conflicts)
         is_refused = self.row.repair["stopped_by_conflicts"]
         assert self.row.status == ("failed" if is_refused else "completed"), self.row.error
-        return Answer(is_refused, recorded_report(self.row.repair))
+        return Answer(is_refused, recorded_report(self.row.repair_record.result))
 
     def _switch(self, action, skip_conflicts: bool) -> Answer:
         self.row.refresh_from_db()
@@ -296,7 +296,7 @@ class Case:
             self.writer.log.append(f"-- {error}")
             return Answer(is_refused=True)
         self.row.refresh_from_db()
-        return Answer(False, recorded_report(self.row.repair, "undo"))
+        return Answer(False, recorded_report(self.row.repair_record.undo))
 
     def _assert_refused_as_unsafe(self) -> None:
         self._store_wal()

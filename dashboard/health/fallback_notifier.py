@@ -12,6 +12,7 @@ import threading
 from django.conf import settings
 from django.db import Error, connection
 
+from dashboard.health import notifying
 from dashboard.health.problems import live_workers
 from jobs.metadata.connections import is_outage
 from jobs.models.worker import UPKEEP
@@ -34,8 +35,8 @@ def notify_if_no_upkeep() -> None:
     """Collect and send notifications if no upkeep process is alive."""
     if live_workers(UPKEEP).exists():
         return
-    outbox.collect_job_events()
-    outbox.collect_problems()
+    notifying.collect_job_events()
+    notifying.collect_problems()
     outbox.send_due()
 
 

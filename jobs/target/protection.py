@@ -9,10 +9,10 @@ from pathlib import Path
 
 from django.db.models import QuerySet
 
-from jobs.databases.conninfo import conninfo_for
-from jobs.databases.metadata_database import QueryRunner
+from jobs.connections.conninfo import conninfo_for
+from jobs.connections.metadata_database import QueryRunner
 from jobs.models import Database
-from jobs.restore.same_database import is_same_database
+from jobs.target.same_database import is_same_database
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session

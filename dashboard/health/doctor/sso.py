@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from allauth.socialaccount.models import SocialAccount
 from django.conf import settings
-from django.http.request import validate_host
+from django.http.request import validate_host  # noqa: TID251  # It only compares names.
 
 from dashboard.accounts.sso import users
 from dashboard.accounts.sso.identity import ProviderError

@@ -12,8 +12,8 @@ from uuid import UUID
 
 from jobs.access.secrets import decrypt
 from jobs.catalog.usable_copies import uncounted_storages
-from jobs.databases import metadata_database
-from jobs.databases.conninfo import without_marker
+from jobs.connections import metadata_database
+from jobs.connections.conninfo import without_marker
 from jobs.models import BackupCopy, Database, Storage
 from jobs.models.storage import CopyState
 from pgbr.crypto.fernet import CannotDecrypt

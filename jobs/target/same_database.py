@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psycopg
 
-from jobs.databases.metadata_database import LOCK_SQL, UNLOCK_SQL
+from jobs.connections.metadata_database import LOCK_SQL, UNLOCK_SQL
 from jobs.runtime.errors import masked_reason
 from jobs.target.lock import TRY_LOCK
 from pgbr.postgres.client.connection.conninfo import Conninfo

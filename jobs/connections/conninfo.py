@@ -12,7 +12,7 @@ from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
 from jobs.access.secrets import decrypt, encrypt
-from jobs.databases import metadata_database
+from jobs.connections import metadata_database
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database
 from pgbr.crypto.fernet import CannotDecrypt

@@ -6,20 +6,13 @@ from collections.abc import Container, Iterable, Iterator
 from dataclasses import replace
 from uuid import UUID
 
-from dashboard.health.detectors.pitr import Kind
-from dashboard.health.pitr_detectors import server_path, servers_with_problems
-from dashboard.health.problem_kinds import PITR_KINDS
+from dashboard.health import pitr_kinds
+from dashboard.health.pitr_problems import server_path, servers_with_problems
 from dashboard.health.problems import Problem, Scope
 from dashboard.health.protection import databases_with_server_problems
 from jobs.models import PitrServer
 from jobs.pitr.moved_databases import unprotected_databases
 from jobs.pitr.source.source_access import is_unreachable
-
-
-def unreachable_databases(scope: Scope) -> set[UUID]:
-    """Return the ids of the databases whose server does not answer WAL streaming, if the viewer may know."""
-    found = scope.load(databases_with_server_problems)
-    return {database.pk for database, server in found.items() if is_unreachable(server)}
 
 
 def tie_to_databases(
@@ -37,7 +30,7 @@ def tie_to_databases(
 
 def _tie(problem: Problem, server: PitrServer, scope: Scope, restored: Container[UUID]) -> Problem:
     # The original advice names commands, so `status` keeps it.
-    if problem.kind is PITR_KINDS[Kind.DATABASE_MOVED] and (moved := unprotected_databases(server)):
+    if problem.kind is pitr_kinds.DATABASE_MOVED and (moved := unprotected_databases(server)):
         return replace(
             problem,
             about=tuple(database.pk for database in moved),
@@ -45,13 +38,13 @@ def _tie(problem: Problem, server: PitrServer, scope: Scope, restored: Container
             fix_url=f"/admin/jobs/database/{moved[0].pk}/overview/",
             doctor_advice=problem.advice,
         )
-    if problem.kind is PITR_KINDS[Kind.SLOT_LEFT]:
+    if problem.kind is pitr_kinds.SLOT_LEFT:
         remedy = "Try again on the server's page or, if the server is gone, click Mark as dropped there."
         return replace(problem, remedy=remedy, fix_url=problem.url, doctor_advice=problem.advice)
     on_server = [each for each, its in scope.load(databases_with_server_problems).items() if its == server]
     problem = replace(problem, about=tuple(database.pk for database in on_server))
     waiting = [each for each in on_server if each.pk not in restored and not each.target_only]
-    if problem.kind is PITR_KINDS[Kind.NOT_STREAMING] and is_unreachable(server) and waiting:
+    if problem.kind is pitr_kinds.NOT_STREAMING and is_unreachable(server) and waiting:
         remedy = f"pgbr keeps trying. If the server is lost, restore {waiting[0].name} on a new one."
         return replace(problem, remedy=remedy, fix_url=f"/admin/jobs/restore/{waiting[0].pk}/?what=server")
     return problem

@@ -1,0 +1,1 @@
+"""How to connect to a database that was added to pgbr, and how to recognize pgbr's own."""
