@@ -7,7 +7,7 @@ from django.http import HttpRequest, JsonResponse
 from ninja import Router
 from pydantic import BaseModel, Field
 
-from dashboard.api import idempotency
+from dashboard import idempotency
 from dashboard.api.errors import value_of
 from dashboard.api.jobs import start_job
 from dashboard.api.repairs import RowOptions

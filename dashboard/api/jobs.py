@@ -10,7 +10,7 @@ from django.urls import reverse
 from ninja import Query, Router, Schema
 from pydantic import Field
 
-from dashboard.api import idempotency
+from dashboard import idempotency
 from dashboard.api.errors import options_in, value_of
 from dashboard.api.paging import Page, PageQuery, page_of, read_cursor
 from dashboard.api.requests import caller

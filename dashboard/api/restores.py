@@ -10,7 +10,7 @@ from django.http import HttpRequest, JsonResponse
 from ninja import Router
 from pydantic import BaseModel, Field
 
-from dashboard.api import idempotency
+from dashboard import idempotency
 from dashboard.api.backups import find_backup
 from dashboard.api.errors import options_in, require_confirmation, value_of
 from dashboard.api.jobs import start_job

@@ -11,7 +11,8 @@ from ninja import NinjaAPI
 from ninja.operation import Operation
 from ninja.security import HttpBearer
 
-from dashboard.api import errors, idempotency
+from dashboard import idempotency
+from dashboard.api import errors
 from dashboard.api.messages import with_api_messages
 from dashboard.api.requests import checked
 from dashboard.api_errors import API_PREFIX

@@ -12,7 +12,7 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from ninja import Query, Router
 from pydantic import BaseModel, Field
 
-from dashboard.api import idempotency
+from dashboard import idempotency
 from dashboard.api.errors import value_of
 from dashboard.api.jobs import start_job
 from dashboard.api.messages import in_api_terms

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from django.conf import settings
 
+from dashboard import idempotency
 from dashboard.accounts import sessions
 from dashboard.health import notifying
-from jobs.access import tokens
 from jobs.catalog import (
     copies,
     deletion,
@@ -75,7 +75,7 @@ TASKS = [
     Task(disk_space.record_space, "disks", 60.0),
     Task(registry.purge_dead, "slow", 4 * HEARTBEAT),
     Task(sessions.purge_expired, "slow", 3600.0),
-    Task(tokens.purge_idempotency_keys, "slow", 3600.0),
+    Task(idempotency.purge_expired, "slow", 3600.0),
     Task(pings.purge_old_pings, "slow", 3600.0),
     Task(tick.repair_next_runs, "planning", 600.0),
     Task(usage.sample_usage, "slow", 600.0),

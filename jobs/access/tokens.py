@@ -13,7 +13,6 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 from django.db.models import Q, QuerySet
-from django.db.models.functions import Now
 from django.utils import timezone
 
 from jobs.access.audit import record_action
@@ -34,9 +33,8 @@ from jobs.access.roles import (
 )
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound, ServiceError
 from jobs.models import ApiToken, Database
-from jobs.models.api import IdempotencyKey, TokenRole
+from jobs.models.api import TokenRole
 
-IDEMPOTENCY_LIFETIME = timedelta(hours=24)
 PREFIX = "pgbr_"  # Lets people and secret scanners recognize a token.
 SECRET_BYTES = 32  # Too many to guess, so a fast hash without a salt is enough.
 SECRET_PATTERN = re.compile(rf"{PREFIX}[0-9a-f]{{{2 * SECRET_BYTES}}}")
@@ -251,12 +249,3 @@ def _validate_databases(owner: User, databases: Iterable[Database]) -> list[Data
 
 def _digest(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()
-
-
-def purge_idempotency_keys() -> None:
-    """Delete the expired `Idempotency-Key` values of API requests (upkeep task)."""
-    expired_idempotency_keys().delete()
-
-
-def expired_idempotency_keys() -> QuerySet[IdempotencyKey]:
-    return IdempotencyKey.objects.filter(created_at__lt=Now() - IDEMPOTENCY_LIFETIME)

@@ -14,10 +14,10 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.utils import timezone
 
+from dashboard import idempotency
 from dashboard.api.paging import PageQuery, paginate
 from dashboard.api.schemas import Job
 from jobs import services
-from jobs.access.tokens import purge_idempotency_keys
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.api import IdempotencyKey
 from tests.at_once import at_once
@@ -143,7 +143,7 @@ def test_idempotency_key_is_scoped_to_one_account_and_expires_after_a_day(
     IdempotencyKey.objects.update(created_at=timezone.now() - timedelta(hours=24, minutes=1))
     ids.add(api.post(BACKUPS, idempotency_key="k").json()["id"])
     assert len(ids) == 3
-    purge_idempotency_keys()
+    idempotency.purge_expired()
     assert IdempotencyKey.objects.get().user.username == "ada"
 
 

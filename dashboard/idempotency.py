@@ -1,23 +1,28 @@
-"""The `Idempotency-Key` header, with which a retried request returns the job of the first one."""
+"""The `Idempotency-Key` header, with which a retried request returns the job of the first one.
+
+Workers import this module to purge old keys, so it must not import django-ninja.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from datetime import timedelta
 from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
+from django.db.models import QuerySet
 from django.db.models.functions import Now
 from django.http import HttpRequest
 from django.utils.crypto import salted_hmac
 
 from dashboard.api_errors import ApiError
-from jobs.access.tokens import IDEMPOTENCY_LIFETIME, expired_idempotency_keys
 from jobs.models.api import IdempotencyKey
 
 HEADER = "Idempotency-Key"
 KEY_PATTERN = "^[ -~]{1,255}$"
+LIFETIME = timedelta(hours=24)
 
 
 def create_once(request: HttpRequest, user: User, create: Callable[[], UUID]) -> tuple[UUID, bool]:
@@ -35,7 +40,7 @@ def create_once(request: HttpRequest, user: User, create: Callable[[], UUID]) ->
     content = request.get_full_path().encode() + b"\n" + request.body
     digest = salted_hmac(HEADER, content, algorithm="sha256").hexdigest()
     with transaction.atomic():
-        expired_idempotency_keys().filter(user_id=user.pk, key=key).delete()
+        _expired().filter(user_id=user.pk, key=key).delete()
         row, new = IdempotencyKey.objects.get_or_create(
             user_id=user.pk, key=key, defaults={"request_sha256": digest}
         )
@@ -51,7 +56,13 @@ def create_once(request: HttpRequest, user: User, create: Callable[[], UUID]) ->
 def is_used(request: HttpRequest, user: User) -> bool:
     """Return whether an earlier request has created a job with this request's key."""
     key = request.headers.get(HEADER, "")
-    rows = IdempotencyKey.objects.filter(
-        user_id=user.pk, key=key, created_at__gte=Now() - IDEMPOTENCY_LIFETIME
-    )
+    rows = IdempotencyKey.objects.filter(user_id=user.pk, key=key, created_at__gte=Now() - LIFETIME)
     return re.fullmatch(KEY_PATTERN, key) is not None and rows.exists()
+
+
+def purge_expired() -> None:
+    _expired().delete()
+
+
+def _expired() -> QuerySet[IdempotencyKey]:
+    return IdempotencyKey.objects.filter(created_at__lt=Now() - LIFETIME)
