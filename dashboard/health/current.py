@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from dashboard.health import pitr_problems, schedule_problems
 from dashboard.health.detectors import (
@@ -48,3 +48,14 @@ DETECTORS: list[Callable[[Scope], Iterable[Problem]]] = [
 
 def find_problems(scope: Scope) -> list[Problem]:
     return [problem for detect in DETECTORS for problem in detect(scope)]
+
+
+def notified_problems() -> Iterator[Problem]:
+    """Yield the problems that may have alerts. This runs every few seconds, so it skips the databases' rows.
+
+    Their failed jobs and large changes are notified as events instead.
+    """
+    scope = Scope()
+    for detect in DETECTORS:
+        if detect.__module__ != databases.__name__:
+            yield from detect(scope)

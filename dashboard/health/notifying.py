@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dashboard.health.current import find_problems
-from dashboard.health.problems import Scope
+from dashboard.health.current import notified_problems
 from jobs.alarms.incident_events import transaction_events
 from jobs.models import NotificationTarget
 from jobs.notifications.event_routing import active_targets, enqueue_events
@@ -39,7 +38,7 @@ def catch_up() -> None:
 
 def current_alerts() -> list[Alert]:
     """Return an alert for each of the current problems that users are notified of."""
-    alerts = filter(None, (problem.as_alert() for problem in find_problems(Scope())))
+    alerts = filter(None, (problem.as_alert() for problem in notified_problems()))
     return list({alert.subject: alert for alert in alerts}.values())
 
 

@@ -68,10 +68,7 @@ def _owner_labels(user: User, rows: Sequence[DatabaseRow], found: Iterable[Probl
 
 
 def _without_repetitions(problems: Iterable[Problem], rows: Sequence[DatabaseRow]) -> Iterator[Problem]:
-    """Leave out a schedule's failed run or drill if it is reported for its database, and recent changes.
-
-    Those have alarms of their own.
-    """
+    """Leave out recent changes, which have alarms, and a schedule's failure if its database reports it."""
     reported = {
         kinds.SCHEDULE_FAILING: {row.database.pk for row in rows if row.is_failing},
         kinds.SCHEDULE_DRILL_FAILED: {row.failed_drill.id for row in rows if row.failed_drill},

@@ -99,7 +99,8 @@ NO_STORAGE = ProblemKind(
 )  # fmt: skip
 STORAGE_TEST_FAILED = ProblemKind(
     "storage_test_failed", Severity.BAD, "failed its last test", "storages failed their last test",
-    "Fix the error, then test the storage again.", _STORAGE, _UNHEALTHY, check="storage {name!r}",
+    "Fix the error, then test the storage again.", _STORAGE, _UNHEALTHY, check="last test of {name!r}",
+    fails_doctor=False,  # Its own test of the storage decides that.
 )  # fmt: skip
 SWEEP_FAILED = ProblemKind(
     "scan_failed", Severity.BAD, "could not be scanned", "storages could not be scanned",
@@ -292,7 +293,8 @@ DATA_CHANGED = ProblemKind(
     check="changes in {name!r}", fails_doctor=False,
 )  # fmt: skip
 CONFIG_REJECTED = ProblemKind(
-    "config_rejected", Severity.BAD, "was not applied", "configuration files were not applied",
+    "config_rejected", Severity.BAD, "was not applied",
+    "errors kept the configuration file from being applied",
     "pgbr is running with its previous settings. Correct the file in `PGBR_CONFIG`, then restart pgbr.",
     check="configuration file",
 )  # fmt: skip

@@ -1,1 +1,1 @@
-"""The state of the instance: endpoints for probes, monitors and Prometheus, and the Overview's data."""
+"""The endpoints for probes, monitors and Prometheus."""

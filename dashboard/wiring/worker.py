@@ -1,4 +1,4 @@
-"""The worker, put together.
+"""Creating a worker with its processors and maintenance tasks.
 
 Importing this module loads all the code that its processes run. They then share its memory, and an upgrade of
 the files cannot mix two versions.

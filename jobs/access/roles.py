@@ -68,7 +68,7 @@ DATABASE_COLUMNS = {
 }
 # By model label: the only rows that a token with the backup role can see.
 BACKUP_ROLE_ROWS = {"jobs.Database": Q(), "jobs.BackupJob": Q(), "jobs.QueuedJob": Q(queue=Queue.BACKUP)}
-# The jobs of PITR expose a whole server, so owning one is not enough to see it.
+# These models have jobs of PITR, which exposes a whole server. Owning one is not enough to see it.
 JOB_MODELS = ("jobs.BackupJob", "jobs.QueuedJob", "jobs.RestoreJob")
 
 

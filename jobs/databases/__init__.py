@@ -1,1 +1,1 @@
-"""The databases that users have added: registration, connections, inspection and discovery."""
+"""The databases that users have added: registration, editing, inspection and discovery."""

@@ -19,8 +19,8 @@ from pgbr.util.text import uuid_or_none
 class RecoveryRecord:
     """What a job was asked to recover: the time `at`, or the recovery point `before`.
 
-    `server` is the server's name. The last three fields are known once the replay has ended. `unpacked` was
-    added together with incrementals, so a job without that key is `before_incrementals`.
+    `server` is the server's name. `before_incrementals` is true if a release without incrementals, which did
+    not write the key `unpacked`, made the job. The last three fields are known once the replay has ended.
     """
 
     server_id: UUID | None = None

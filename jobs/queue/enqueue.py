@@ -32,7 +32,7 @@ def enqueue(
 ) -> UUID:
     """Add a job to a queue and return its id. The caller must have validated the payload.
 
-    `columns` should have its `kind`. Otherwise that follows from the payload.
+    Without a `kind` among the `columns`, the queue and the payload decide the job's kind.
     """
     job = QueuedJob.objects.create(
         queue=queue, user_id=user_id, payload=payload, max_attempts=max_attempts, **columns

@@ -1,4 +1,7 @@
-"""The problems of databases: their backups, client tools, recent changes and auto-discovery."""
+"""The problems of databases: their backups, client tools, recent changes and auto-discovery.
+
+The scan for alerts skips this module, so a problem that is notified belongs elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -81,9 +84,8 @@ def backup_problems(scope: Scope) -> Iterator[Problem]:
         if not row.has_url:
             yield _item(kinds.NO_URL, row, admin_path("jobs/database", row.database.pk))
         elif row.run is not None and row.is_failing:
-            run = admin_path("jobs/backupjob", row.run.id)
-            ended = row.run.completed_at
-            yield _item(kinds.BACKUP_FAILED, row, run, detail=row.run.error, since=ended)
+            run = row.run
+            yield _of_backup(kinds.BACKUP_FAILED, row, run.id, detail=run.error, since=run.completed_at)
         elif row.is_target:
             continue
         elif row.good is None and (move := moves.get(row.database.pk)):
@@ -127,12 +129,16 @@ def _switch_advice(move: Move) -> dict[str, Any]:
 def latest_backup_problems(scope: Scope) -> Iterator[Problem]:
     """Yield a problem if a database's newest backup has no intact copy, or its last drill failed."""
     for row in scope.load(database_rows):
-        if row.damaged is not None:
-            url = admin_path("jobs/backupjob", row.damaged.id)
-            yield _item(kinds.BACKUP_CORRUPT, row, url, detail=row.damaged.error)
-        if row.failed_drill is not None:
-            url = admin_path("jobs/backupjob", row.failed_drill.id)
-            yield _item(kinds.BACKUP_FAILED_DRILL, row, url, since=row.failed_drill.completed_at)
+        if backup := row.damaged:
+            yield _of_backup(kinds.BACKUP_CORRUPT, row, backup.id, detail=backup.error)
+        if backup := row.failed_drill:
+            yield _of_backup(kinds.BACKUP_FAILED_DRILL, row, backup.id, since=backup.completed_at)
+
+
+def _of_backup(kind: ProblemKind, row: DatabaseRow, backup_id: UUID, **more: Any) -> Problem:
+    """Return a problem that links to a backup on pages, and names it in commands."""
+    advice = f"{kind.remedy} The backup's ID is {backup_id}."
+    return _item(kind, row, admin_path("jobs/backupjob", backup_id), doctor_advice=advice, **more)
 
 
 def discovery_problems(scope: Scope) -> Iterator[Problem]:

@@ -18,9 +18,11 @@ from schedules.pings import HAS_PING_URL
 
 
 def config_problems(scope: Scope) -> Iterator[Problem]:
-    if scope.is_superuser and (errors := startup_errors(startup_name())):
-        url = "/admin/jobs/activityevent/"
-        yield Problem(kinds.CONFIG_REJECTED, "The configuration file", url, "\n".join(errors))
+    if scope.is_superuser:
+        for error in startup_errors(startup_name()):
+            yield Problem(
+                kinds.CONFIG_REJECTED, "The configuration file", "/admin/jobs/activityevent/", error
+            )
 
 
 def channel_problems(scope: Scope) -> Iterator[Problem]:

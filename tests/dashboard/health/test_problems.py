@@ -9,7 +9,7 @@ from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
 from dashboard.health import problem_kinds as kinds
-from dashboard.health.doctor.run import check_problems
+from dashboard.health.doctor.run import check_problems, run_checks
 from dashboard.health.notifying import current_alerts
 from dashboard.health.overview import overview_problems
 from dashboard.health.pitr_kinds import PITR_KINDS
@@ -106,3 +106,10 @@ def test_a_rejected_configuration_file_fails_doctor_and_is_hidden_from_other_use
 
     assert [one.level for one in check_problems() if "Unknown key." in one.detail] == [Level.FAILED]
     assert listed(user, kinds.CONFIG_REJECTED) == []
+
+
+def test_doctor_shows_the_failed_test_of_a_storage_that_it_cannot_test_itself(user: User) -> None:
+    result = {"put": "No space left on device"}
+    Storage.objects.create(user=user, name="other", folder="/backups", home="elsewhere", test_result=result)
+
+    assert [one.level for one in run_checks() if "No space left" in one.detail] == [Level.WARNING]
