@@ -24,7 +24,7 @@ from django.db.models import (
     Subquery,
     When,
 )
-from django.db.models.functions import JSONObject, Left
+from django.db.models.functions import Coalesce, JSONObject, Left
 from django.utils import timezone
 
 from dashboard.health.pitr_problems import servers_with_problems
@@ -294,7 +294,7 @@ def _backup_json(error: str = "error") -> JSONObject:
     return JSONObject(
         id="id",
         status="status",
-        completed_at="completed_at",
+        completed_at=Coalesce("completed_at", "created_at"),
         size="size",
         error=Left(error, MAX_ERROR_CHARS),
         proof="proof",

@@ -147,7 +147,8 @@ NO_SURVIVOR = ProblemKind(
 )  # fmt: skip
 COPIES_CORRUPT = ProblemKind(
     "copies_corrupt", Severity.BAD, "can no longer be restored", "storages have corrupt or missing copies",
-    "Check the storage, then run a new backup.", check="copies in {storage!r}", fails_doctor=False,
+    "Check the storage, and run a new backup. Then delete the backups that have no intact copy.",
+    check="copies in {storage!r}", fails_doctor=False,
     notice=Notice("copies", EventKind.STORAGE, "There are no more corrupt or missing copies in {storage}"),
 )  # fmt: skip
 BACKUP_SHRANK = ProblemKind(

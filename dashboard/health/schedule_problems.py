@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from datetime import datetime
 from functools import partial
@@ -112,7 +113,8 @@ def problems_of(schedule: Schedule, health: ScheduleHealth) -> Iterator[Problem]
             detail = "Its last run failed."
         else:
             detail = f"{health.failures} runs failed in a row."
-        remedy = f"Check the log of the last run, then back up {database!r} again."
+        run_again = f"{command('schedule run')} {shlex.quote(schedule.name)}"
+        remedy = f"Check the log of the last run. Fix the cause, then run `{run_again}`."
         yield problem(kinds.SCHEDULE_FAILING, detail=detail, since=health.last_success, doctor_advice=remedy)
     drill = health.failed_drill
     if schedule.enabled and drill:

@@ -13,6 +13,7 @@ import socket
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -143,6 +144,7 @@ def host_facts() -> dict[str, Any]:
     """Return diagnostic facts about this worker's host as a JSON-compatible dictionary.
 
     - `code`: the fingerprint of the loaded source code.
+    - `config`: the name of the file in PGBR_CONFIG, if any.
     - `home`: the identifier of this host's PGBR_HOME (see `jobs.runtime.host_identity`).
     - `clock_ahead`: the seconds by which the local clock is ahead of the database's.
     - `directories`: what this host sees at the paths of the local storages.
@@ -152,6 +154,7 @@ def host_facts() -> dict[str, Any]:
     """
     return {
         "code": fingerprint(),
+        "config": Path(settings.PGBR_CONFIG).name,
         "home": home_name(),
         "clock_ahead": clock_ahead(),
         FACT: directory_facts(),

@@ -22,6 +22,7 @@ from jobs.switch_over.replacement import Move, moves_into
 from pgbr.invocation import command
 from pgbr.postgres.client.programs.binaries import INSTALLABLE, install_advice
 from pgbr.postgres.dump.scope import Coverage
+from pgbr.util.text import format_utc
 
 TARGET_HINT = "A database that only receives copies can be marked “Only a target” in its settings."
 
@@ -50,7 +51,8 @@ def switch_problems(scope: Scope) -> Iterator[Problem]:
 def change_problems(scope: Scope) -> Iterator[Problem]:
     for database, incident in scope.load(recent_changes):
         if incident.is_open:
-            url, detail = admin_path("jobs/database", database.pk), f"Recent change: {incident}."
+            url = admin_path("jobs/database", database.pk)
+            detail = f"{incident}, at {format_utc(incident.time, seconds=True)}."
             yield Problem(kinds.DATA_CHANGED, database.name, url, detail, incident.time)
 
 

@@ -18,8 +18,12 @@ from schedules.pings import HAS_PING_URL
 
 
 def config_problems(scope: Scope) -> Iterator[Problem]:
-    if scope.is_superuser:
-        for error in startup_errors(startup_name()):
+    """Yield the errors of a file that was rejected at start-up. A command's shell may not name the file."""
+    if not scope.is_superuser:
+        return
+    reports = [one.row.facts for one in scope.workers if one.is_live and isinstance(one.row.facts, dict)]
+    for name in sorted({startup_name(), *(report.get("config", "") for report in reports)}):
+        for error in startup_errors(name):
             yield Problem(
                 kinds.CONFIG_REJECTED, "The configuration file", "/admin/jobs/activityevent/", error
             )

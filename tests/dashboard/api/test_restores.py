@@ -203,7 +203,7 @@ def test_a_migration_is_checked_once_and_outside_a_transaction(
         in_transaction.append(connection.in_atomic_block)
         return check(*arguments, **named)
 
-    monkeypatch.setattr(services, "check_migration", watched)
+    monkeypatch.setattr("jobs.requests.approval.check_migration", watched)
     url = copy.server.url(copy.name, servers.RESTORER)
     body = {"source": "shop", "target_url": url, "staged": True, "dump_options": {"jobs": 2}}
     assert refusal(root.post("/migrations", body, idempotency_key="k")) == UNCONFIRMED

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
+from django.test import override_settings
 
 from dashboard.health import problem_kinds as kinds
 from dashboard.health.doctor.run import check_problems, run_checks
@@ -19,9 +20,10 @@ from dashboard.monitoring.metrics import render_metrics
 from jobs.access.audit import record_event
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import default_storage
-from jobs.models import BackupJob, Database, Storage
+from jobs.models import BackupJob, Database, Storage, WorkerProcess
 from jobs.models.notification import EventKind
 from jobs.runtime.finding import Level
+from jobs.worker.registry import host_facts
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.catalog.conftest import FinishedBackup, _own_folder, database, finished_backup
 
@@ -100,8 +102,9 @@ def test_a_failed_manual_backup_fails_doctor_and_is_counted_in_the_metrics(datab
     assert b'pgbr_problems{kind="backup_failed",level="problem"} 1.0' in render_metrics()
 
 
-def test_a_rejected_configuration_file_fails_doctor_and_is_hidden_from_other_users(settings, user) -> None:
-    settings.PGBR_CONFIG = "/etc/pgbr.toml"
+def test_a_rejected_configuration_file_fails_doctor_and_is_hidden_from_other_users(user) -> None:
+    with override_settings(PGBR_CONFIG="/etc/pgbr.toml"):  # Only the worker has the variable.
+        WorkerProcess.objects.create(name="upkeep", pid=1, role="upkeep", facts=host_facts())
     record_event("fail to apply", "configuration file", "pgbr.toml", by=None, errors=["Unknown key."])
 
     assert [one.level for one in check_problems() if "Unknown key." in one.detail] == [Level.FAILED]
