@@ -39,20 +39,27 @@ TRIGGER = """
 CREATE TRIGGER fill_job_kind BEFORE INSERT OR UPDATE OF kind ON {table} FOR EACH ROW
     WHEN (NEW.kind IS NULL) EXECUTE FUNCTION fill_job_kind();
 """
+# Pages and workers lock these tables in any order. So all are locked first, with a wait that ends before it
+# can become a deadlock, and `migrate` then tries again.
+FORWARD = [
+    "SET LOCAL lock_timeout = '100ms'",
+    f"LOCK TABLE {', '.join(TABLES)}",
+    *(f"ALTER TABLE {table} ADD COLUMN kind text" for table in TABLES),
+    "CREATE INDEX restore_jobs_kind ON restore_jobs (kind, created_at DESC)",
+    FUNCTION,
+    *(TRIGGER.format(table=table) for table in TABLES),
+]
+BACKWARD = ["DROP FUNCTION fill_job_kind() CASCADE", *(f"ALTER TABLE {table} DROP kind" for table in TABLES)]
+STATE = [
+    *(
+        migrations.AddField(model, "kind", KindField(null=True))
+        for model in ("queuedjob", "backupjob", "restorejob", "migrationjob")
+    ),
+    migrations.AddIndex("restorejob", models.Index(fields=["kind", "-created_at"], name="restore_jobs_kind")),
+]
 
 
 class Migration(migrations.Migration):
     dependencies = [("jobs", "0062_held")]
 
-    operations = [
-        *(
-            migrations.AddField(model_name=model, name="kind", field=KindField(null=True))
-            for model in ("queuedjob", "backupjob", "restorejob", "migrationjob")
-        ),
-        migrations.AddIndex(
-            model_name="restorejob", index=models.Index(fields=["kind", "-created_at"], name="restore_jobs_kind")
-        ),
-        migrations.RunSQL(
-            [FUNCTION, *(TRIGGER.format(table=table) for table in TABLES)], "DROP FUNCTION fill_job_kind() CASCADE"
-        ),
-    ]
+    operations = [migrations.RunSQL(FORWARD, BACKWARD, state_operations=STATE)]

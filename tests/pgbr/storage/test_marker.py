@@ -79,8 +79,9 @@ def remove_marker(storage: Storage) -> None:
 
 
 def mount_errors() -> str:
+    current = [each for each in check_problems() if not each.title.startswith("last test")]
     return " ".join(
-        each.detail for each in (*connectivity.check_storages(), *check_problems()) if "Mount" in each.detail
+        each.detail for each in (*connectivity.check_storages(), *current) if "Mount" in each.detail
     )
 
 
