@@ -20,7 +20,6 @@ from pathlib import Path
 from types import FrameType
 
 from django.db import connection, connections
-from django.utils.module_loading import import_string
 
 from dashboard.wiring.handlers import KindProcessor
 from jobs.metadata.connections import close_shared_connection
@@ -38,7 +37,7 @@ from tests.waiting import until
 END = "end"  # matches no function, so a process set to stop at this step runs to completion
 TRACED = (
     "jobs.backup.", "jobs.restore.", "jobs.migrate.", "jobs.drill.", "jobs.runtime.", "jobs.databases.",
-    "jobs.catalog.copies", "jobs.catalog.artifact",
+    "jobs.target.", "jobs.connections.", "jobs.catalog.copies", "jobs.catalog.artifact",
 )  # fmt: skip
 END_SESSIONS = """
 SELECT count(pg_terminate_backend(pid, 5000)) FROM pg_stat_activity WHERE application_name = 'pgbr/{}'
@@ -158,7 +157,6 @@ class Overtaking:
 
         Yield a function that resumes the process and waits for it to exit.
         """
-        import_string(job.kind.processor)  # import it now, so that the import is not traced as steps
         connections.close_all()
         close_shared_connection()
         arguments = (job.queue, name, step, self._trace(name))

@@ -126,7 +126,7 @@ def test_restore_cancelled_before_its_first_statement_gives_no_commit_warning(
     place: InPlace, single: bool
 ) -> None:
     job_id = place.order(DATA_ONLY | {"single_transaction": single})
-    place.run_until("restore.target_server.lock.TargetLock.confirm", Stopped(Stop.CANCEL))
+    place.run_until("target.lock.TargetLock.confirm", Stopped(Stop.CANCEL))
     assert place.outcome(job_id) == (0, "Cancelled.")
 
 

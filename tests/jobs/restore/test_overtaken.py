@@ -22,9 +22,9 @@ def test_stale_worker_does_not_delete_the_backup_file_that_its_successor_just_wr
 @pytest.mark.parametrize(
     ("way", "late", "successor"),
     [
-        ("backup", "databases.source.inspect_source", "databases.metadata_database.reject_own_database"),
-        ("replace", "restore.target_server.lock.lock_target", "restore.target_server.destination._promote"),
-        ("migrate", "databases.source.inspect_source", "databases.metadata_database.reject_own_database"),
+        ("backup", "databases.source.inspect_source", "connections.metadata_database.reject_own_database"),
+        ("replace", "target.lock.lock_target", "target.destination._promote"),
+        ("migrate", "databases.source.inspect_source", "connections.metadata_database.reject_own_database"),
     ],
 )
 def test_stale_worker_does_not_terminate_its_successors_sessions(
