@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
+from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.models import RestoreJob
 from jobs.queue.claim import claim
@@ -74,7 +75,8 @@ def test_cancelled_in_place_table_restore_changes_nothing(live: Live) -> None:
     damaged = live.state()
     with gate_closed(live):
         job = live.order(*WAIT)
-        (run,) = map(JobRun, claim("restore", 1, "tests"))
+        (claimed,) = claim("restore", 1, "tests")
+        run = JobRun(claimed, KindProcessor())
         thread = threading.Thread(target=run.run)
         thread.start()
         until(lambda: live.ask(AT_GATE), "the restore is inserting")
