@@ -26,6 +26,7 @@ from jobs.models.storage import CopyState
 from jobs.queue.cancel import cancel
 from jobs.queue.finish import JobResult, finalize_job
 from jobs.queue.job import to_job
+from jobs.queue.sql import JOB_COLUMNS
 from pgbr.invocation import command
 
 IS_ORIGINAL_SQL = "SELECT written_by = xmin::text AS known FROM origin"
@@ -39,14 +40,13 @@ ON CONFLICT ("only") DO UPDATE SET written_by = excluded.written_by
 # The table does not exist in the schema of older versions.
 HAS_ORIGIN_SQL = "SELECT FROM pg_class WHERE oid = to_regclass('origin')"
 MARK_RESTORED_SQL = f"{MARK_ORIGINAL_SQL}, restored_at = statement_timestamp()"
-UNFINISHED_JOBS_SQL = """
-SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
-       status, locked_by
+UNFINISHED_JOBS_SQL = f"""
+SELECT {JOB_COLUMNS}, status, locked_by
 FROM job_queue
 WHERE status IN ('pending', 'active')
 ORDER BY id
 FOR UPDATE
-"""
+"""  # noqa: S608  # built only from a constant
 WAS_QUEUED_MESSAGE = (
     "The metadata database was restored from a backup in which this job was still queued. It may have run "
     "since, so it is not started automatically."

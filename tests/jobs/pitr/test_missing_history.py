@@ -11,6 +11,7 @@ from jobs.pitr.wal.continuity import why_not_continued
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.wal.receive import identify
+from tests import servers
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.into_service import as_owner, recovered, shell
@@ -79,7 +80,7 @@ def test_advice_also_works_for_a_server_with_stored_wal(
         assert ask("SELECT id FROM orders ORDER BY id") == [1, 2]
 
 
-@pytest.mark.parametrize("major", [sources.FIXED_17, 18])
+@pytest.mark.parametrize("major", [18, servers.newer(sources.FIXED_17)])
 def test_advice_does_not_harm_a_server_that_summarizes_its_wal(make_source, superuser, tmp_path, major):
     source = make_source(major)
     # Like pgbr's slot, which cannot advance without the file, it keeps WAL of the first timeline.
