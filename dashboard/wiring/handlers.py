@@ -30,7 +30,8 @@ from jobs.row_history.drill import DrillWithRows
 from jobs.row_history.enqueue import rerun_history
 from jobs.row_history.processor import HistoryProcessor
 from jobs.runtime.control import JobControl
-from jobs.runtime.interface import JobFailed, Outcome, Processor
+from jobs.runtime.interface import JobFailed, Outcome
+from jobs.runtime.processor import Processor
 from schedules.refresh.enqueue import rerun_refresh
 from schedules.refresh.processor import RefreshProcessor
 

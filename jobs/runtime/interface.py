@@ -1,18 +1,15 @@
-"""The interface of a job processor, and the exceptions that end a job."""
+"""The outcome of a job, and the exceptions that end one."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
 from jobs.queue.job import Job
 from jobs.runtime import scratch
-
-if TYPE_CHECKING:  # Light commands import this module, and run no job.
-    from jobs.runtime.control import JobControl
 
 
 @dataclass(frozen=True)
@@ -24,20 +21,6 @@ class Outcome:
 
     columns: Mapping[str, Any] = field(default_factory=dict)
     also: Callable[[], None] | None = None
-
-
-class Processor(Protocol):
-    """The code that runs the jobs of one kind."""
-
-    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
-        """Return a context manager that runs the job on entry and yields its `Outcome`.
-
-        The worker writes the final status inside the `with` block. If the block raises, the context manager
-        must remove everything created under this claim, except on `VerdictUnknown`.
-
-        Raise `JobFailed`, `HandBack` or `Stopped` to end the job early. Any other exception is a bug and also
-        fails the job.
-        """
 
 
 class JobFailed(Exception):

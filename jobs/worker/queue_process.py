@@ -27,7 +27,7 @@ from jobs.queue.heartbeat import active_claims, send_heartbeats
 from jobs.queue.notify import Listener
 from jobs.queue.reap import reap_dead_worker
 from jobs.runtime.control import Stop
-from jobs.runtime.interface import Processor
+from jobs.runtime.processor import Processor
 from jobs.worker import registry
 from jobs.worker.registry import ProcessIdentity
 from jobs.worker.runner import JobRun

@@ -16,14 +16,9 @@ from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import first_line, is_transient
-from jobs.runtime.interface import (
-    FailedAtTarget,
-    HandBack,
-    JobFailed,
-    Processor,
-    VerdictUnknown,
-)
+from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, VerdictUnknown
 from jobs.runtime.private_details import with_details
+from jobs.runtime.processor import Processor
 from jobs.runtime.progress_state import blocking_message
 from jobs.runtime.risk_log import RiskLog
 from pgbr.util.private_text import hide, shorten

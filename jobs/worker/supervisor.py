@@ -22,7 +22,7 @@ from gunicorn.systemd import sd_notify
 from jobs.models.base import Queue
 from jobs.models.pitr import PitrServer
 from jobs.models.worker import UPKEEP
-from jobs.runtime.interface import Processor
+from jobs.runtime.processor import Processor
 from jobs.runtime.programs import toolsets
 from jobs.worker.liveness import Demand, Liveness, LivenessFile
 from jobs.worker.queue_process import CLEANUP_SECONDS, QueueProcess
