@@ -63,7 +63,8 @@ def _add(kind: JobKind) -> JobKind:
     return kind
 
 
-_LOAD, _REPLAY = ("reading", "restoring"), ("unpacking", "verifying", "replaying", "dumping")
+_LOAD = ("reading", "restoring")
+_REPLAY = ("unpacking", "verifying", "replaying", "dumping")
 
 BACKUP = _add(JobKind("backup", "backup", "backup", queue="backup", phases=("dumping",)))
 RESTORE = _add(JobKind("restore", "restore", "restore", writes=True, preposition="into", phases=_LOAD))
@@ -123,7 +124,9 @@ ROW_HISTORY = _add(
     )
 )
 
-DRILLS, REPAIRS, PREVIEWS = (DRILL, RECOVERY_DRILL), (REPAIR, WAL_REPAIR), (PREVIEW, WAL_PREVIEW)
+DRILLS = (DRILL, RECOVERY_DRILL)
+REPAIRS = (REPAIR, WAL_REPAIR)
+PREVIEWS = (PREVIEW, WAL_PREVIEW)
 # The kinds that users other than superusers may see. Those of a later release are not among them.
 UNRESTRICTED = [kind for kind in KINDS.values() if not kind.pitr]
 # The first kind with each name, which stands for the others in filters.

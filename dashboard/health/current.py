@@ -47,7 +47,10 @@ DETECTORS: list[Callable[[Scope], Iterable[Problem]]] = [
 
 
 def find_problems(scope: Scope) -> list[Problem]:
-    return [problem for detect in DETECTORS for problem in detect(scope)]
+    problems: list[Problem] = []
+    for detect in DETECTORS:
+        problems += detect(scope)
+    return problems
 
 
 def notified_problems() -> Iterator[Problem]:

@@ -192,7 +192,8 @@ class DatabaseRow:
 def database_rows(scope: Scope) -> list[DatabaseRow]:
     """Return a row for each database that the viewer can see, worst state first. Use it with `Scope.load`."""
     schedules = summarize_by_database(scope)
-    stalled, unreachable = stalled_databases(scope), unreachable_databases(scope)
+    stalled = stalled_databases(scope)
+    unreachable = unreachable_databases(scope)
     changed = {database.pk for database, incident in scope.load(recent_changes) if incident.is_open}
     found: list[Any] = list(_annotated_databases(scope))
     rows = [

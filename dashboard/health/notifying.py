@@ -38,8 +38,11 @@ def catch_up() -> None:
 
 def current_alerts() -> list[Alert]:
     """Return an alert for each of the current problems that users are notified of."""
-    alerts = filter(None, (problem.as_alert() for problem in notified_problems()))
-    return list({alert.subject: alert for alert in alerts}.values())
+    by_subject: dict[str, Alert] = {}
+    for problem in notified_problems():
+        if alert := problem.as_alert():
+            by_subject[alert.subject] = alert
+    return list(by_subject.values())
 
 
 def _scan(enqueue: Callable[[Watermark], int]) -> int:

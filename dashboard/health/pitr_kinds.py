@@ -5,7 +5,8 @@ from __future__ import annotations
 from dashboard.health.problem_kinds import Notice, ProblemKind, Severity
 from jobs.models.notification import EventKind
 
-BAD, WARN = Severity.BAD, Severity.WARN
+BAD = Severity.BAD
+WARN = Severity.WARN
 PITR_KINDS: list[ProblemKind] = []
 
 

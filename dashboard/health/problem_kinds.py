@@ -1,6 +1,6 @@
 """The kinds of problems: one row each, with its severity and its wording in every interface.
 
-Those of point-in-time recovery are in `pitr_kinds`.
+The kinds for point-in-time recovery are in `pitr_kinds`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ProblemKind:
     - `one` follows a name ("shop" + "is overdue"), and `many` a count ("12" + "schedules are overdue").
     - `noun`: the start of its title. This template may contain {name} and the keys of `Problem.facts`.
     - `notice`: its notification, if it has one.
-    - `check`: the template of its check's name in doctor. It is empty if a check of its own covers it.
+    - `check`: the template of its check's name in doctor. It is empty if a dedicated check covers it.
     - `fails_doctor`: false if doctor only warns, whatever the severity.
     - `button`: the label of the button for `Problem.post_url`.
     """

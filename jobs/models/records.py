@@ -17,7 +17,7 @@ from pgbr.util.text import uuid_or_none
 
 @dataclass(frozen=True)
 class RecoveryRecord:
-    """What a job was asked to recover: the time `at`, or the recovery point `before`.
+    """The target of a recovery: the time `at`, or the recovery point `before`.
 
     `server` is the server's name. `before_incrementals` is true if a release without incrementals, which did
     not write the key `unpacked`, made the job. The last three fields are known once the replay has ended.
@@ -50,7 +50,7 @@ class RecoveryRecord:
 
 @dataclass(frozen=True)
 class RepairRecord:
-    """What a repair or its preview was asked to do, and its counts. It has no row values.
+    """The request and the counts of a repair or its preview. It has no row values.
 
     `options` has the whole column, from which the selection and the policy read their own keys. `result` and
     `undo` are the reports of the job and of its last Undo or Redo.

@@ -32,7 +32,7 @@ from pgbr.postgres.client.connection.conninfo import Conninfo
 
 @dataclass(frozen=True)
 class Replayed:
-    """What a preview has read before it locks its target: the changes, or the states to compare."""
+    """The changes, or the states to compare, that a preview reads before it locks its target."""
 
     changes: Changes | None = None
     origins: Sequence[Origin] = ()

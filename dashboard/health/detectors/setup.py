@@ -32,7 +32,7 @@ def config_problems(scope: Scope) -> Iterator[Problem]:
 def channel_problems(scope: Scope) -> Iterator[Problem]:
     """Yield a problem for each channel whose last delivery failed, and a hint if nobody is notified.
 
-    A viewer hears only of their own channels, even a superuser.
+    Only the viewer's channels are included, even for a superuser.
     """
     user = scope.viewer
     enabled = NotificationTarget.objects.filter(enabled=True)

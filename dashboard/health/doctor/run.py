@@ -71,7 +71,7 @@ def run_checks() -> Iterator[Finding]:
 
 
 def check_problems() -> Iterator[Finding]:
-    """Yield the current problems, except hints and those that a check of their own covers."""
+    """Yield the current problems, except hints and those that a dedicated check covers."""
     for problem in find_problems(Scope()):
         if problem.kind.check and problem.kind.level is not Severity.NOTE:
             yield finding_of(problem)

@@ -29,7 +29,7 @@ class Page(NamedTuple):
     context: Callable[[HttpRequest, RestoreJob], dict[str, Any]]
 
 
-# The kinds that have a page of their own. The others have that of a restore.
+# The kinds that have a dedicated page. The others use the restore page.
 PAGES = {
     **dict.fromkeys((*REPAIRS, *PREVIEWS), Page("repair/job.html", repair_context)),
     ROW_HISTORY: Page("row_history/job.html", history_context),
