@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from dashboard.pages.repair.decision import TableBoxes
 from dashboard.pages.repair.samples import SampleTable, sample_tables
 from jobs.repair.engine.model.headline import short_name, titles_of
-from jobs.repair.engine.model.report import RepairReport, Sample, TableReport
+from jobs.repair.engine.model.report import RepairReport, Sample
+from jobs.repair.engine.model.table_counts import TableReport
 
 MAX_UNFOLDED = 6
 MAX_OPEN_ROWS = 5

@@ -2,7 +2,7 @@
 
 Transactions, a period, a backup, a time and a stored preview all supply their rows as
 `jobs.repair.engine.model.changes.Changes`: the old and the new form of each row, as files for `COPY`.
-`jobs.repair.engine.operations` then uses one transaction in the target:
+`previewing` and `operations` then use one transaction in the target, with the same `steps`:
 
 1. It loads the rows into temporary tables, and locks out writers. A preview uses a snapshot instead of the
    lock, and ends after step 3. A repair that only inserts rows first tries the remaining steps without the

@@ -13,8 +13,9 @@ from jobs.models.history import RestoreJob, WritingRow
 from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
-from jobs.repair.engine.operations import journal_report, prepare_changes, preview_changes
+from jobs.repair.engine.operations import journal_report, prepare_changes
 from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.previewing import preview_changes
 from jobs.repair.engine.repeats import refuse_applied
 from jobs.repair.engine.tables.errors import error_without_values
 from jobs.restore.tables.in_place_restore import UNCHANGED, find_committed, undo_columns

@@ -9,7 +9,8 @@ from jobs.alarms.incidents import find_incidents
 from jobs.guide.advice import advise
 from jobs.guide.proposal import Situation
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.repair.engine.model.report import RepairReport, TableReport
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import Period, State, Transactions
 from tests.jobs.pitr.test_guide import NAME, delete, drop

@@ -8,8 +8,9 @@ import psycopg
 import pytest
 
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, ChangedColumn, Changes, TableChanges, rows_file
-from jobs.repair.engine.operations import journal_report, prepare_changes, preview_changes, reverse_changes
+from jobs.repair.engine.operations import journal_report, prepare_changes, reverse_changes
 from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.previewing import preview_changes
 from jobs.runtime.risk_log import RiskLog
 from jobs.target.tables import journal
 from jobs.target.tables.transaction import Transaction

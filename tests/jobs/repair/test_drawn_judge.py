@@ -4,7 +4,8 @@ from contextlib import nullcontext
 
 import pytest
 
-from jobs.repair.engine.model.report import RepairReport, TableReport
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.model.table_counts import TableReport
 from tests import servers
 from tests.exact_values import session_at
 from tests.jobs.repair.drawn import tables

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from jobs.repair.engine import operations
+from jobs.repair.engine import operations, steps
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.risk_log import RiskLog
@@ -127,7 +127,7 @@ def test_a_cascade_that_the_plan_missed_is_rolled_back(shop, monkeypatch):
     shop.run(FAMILY)
     changes = shop.mistake("INSERT INTO parents VALUES (3)")
     shop.run("INSERT INTO children (parent) VALUES (3)")
-    monkeypatch.setattr(operations, "find_conflicts", lambda *_: None)
+    monkeypatch.setattr(steps, "find_conflicts", lambda *_: None)
     with pytest.raises(JobFailed, match="other rows than the repair had planned"):
         shop.repair(changes)
     assert shop.ask("SELECT count(*) FROM children") == [3]

@@ -12,7 +12,8 @@ from itertools import permutations
 from jobs.repair.engine.keys import reused_keys
 from jobs.repair.engine.model.changes import Changes, describe_reasons
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES, tree_among
-from jobs.repair.engine.model.report import Conflict, RepairReport, TableReport
+from jobs.repair.engine.model.report import Conflict, RepairReport
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.planning import counters, edited_keys, last_copies, remaining_inserts, trees
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging import edits

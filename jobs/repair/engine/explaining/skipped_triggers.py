@@ -11,7 +11,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from jobs.repair.engine.model.conventions import bookkeeping_of
-from jobs.repair.engine.model.report import KINDS, RepairReport, TableReport
+from jobs.repair.engine.model.report import KINDS, RepairReport
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import same_text

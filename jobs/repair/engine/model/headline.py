@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from jobs.repair.engine.model.nearby import MAX_TITLES
-from jobs.repair.engine.model.report import MAX_SAMPLES, RepairReport, Sample, TableOutline, TableReport
+from jobs.repair.engine.model.report import MAX_SAMPLES, RepairReport, Sample, TableOutline
+from jobs.repair.engine.model.table_counts import TableReport
 from pgbr.util.text import join_names, pluralize
 
 MAX_COLUMNS = 3

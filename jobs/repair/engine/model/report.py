@@ -12,6 +12,7 @@ from typing import Any
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.conventions import title_columns
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import FailedAtTarget
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
@@ -32,34 +33,6 @@ STOP_WRITERS = (
     "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
     "take the keys of the rows that should come back."
 )
-
-
-@dataclass(frozen=True)
-class TableReport:
-    """The rows that are changed in one table. `unchanged` counts those that already have their old state."""
-
-    name: str
-    inserted: int = 0
-    updated: int = 0
-    deleted: int = 0
-    unchanged: int = 0
-    conflicts: int = 0
-    added_columns: list[str] = field(default_factory=list)
-
-    def __str__(self) -> str:
-        return self.describe(is_preview=False)
-
-    def describe(self, *, is_preview: bool) -> str:
-        would = "would be " if is_preview else ""
-        counts = {"inserted": self.inserted, "updated": self.updated, "deleted": self.deleted}
-        parts = [f"{pluralize(count, 'row')} {would}{verb}" for verb, count in counts.items() if count]
-        parts += [f"the column {name} {would}added" for name in self.added_columns]
-        already = f" ({pluralize(self.unchanged, 'row')} already back)" if self.unchanged else ""
-        return f"{self.name}: {', '.join(parts) or 'no changes'}{already}"
-
-    @property
-    def has_changes(self) -> bool:
-        return bool(self.inserted or self.updated or self.deleted or self.added_columns)
 
 
 @dataclass(frozen=True)

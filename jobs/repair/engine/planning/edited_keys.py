@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from jobs.repair.engine.model import reasons
-from jobs.repair.engine.model.report import TableReport
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.planning.selecting import numbers_of
 from jobs.repair.engine.staging.sets import hashed_joins
 from jobs.repair.engine.staging.staged import Staged, has_rows, number_list, set_conflict

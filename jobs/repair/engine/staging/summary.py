@@ -17,10 +17,10 @@ from jobs.repair.engine.model.report import (
     Conflict,
     RepairReport,
     Sample,
-    TableReport,
     Unselected,
     short_title,
 )
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.target.tables.batches import run_together

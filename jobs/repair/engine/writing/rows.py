@@ -9,7 +9,8 @@ from itertools import product
 from typing import NamedTuple
 
 from jobs.repair.engine.model.changes import SIDES, ChangedColumn, Part, Side, TableChanges
-from jobs.repair.engine.model.report import RepairReport, TableReport
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import CASCADE, Reference, column_list, qualified, quoted, same_text
 from jobs.repair.engine.tables.column_mapping import rename_columns
