@@ -99,6 +99,16 @@ class RepairRequest(ApplyRequest):
     options: RepairOptions = Field(default_factory=RepairOptions)
 
 
+class ValuePart(BaseModel):
+    """A key of a JSON value, or some lines of a text. A value is null where the part is missing."""
+
+    column: str
+    path: list[str] = Field(description='The keys that lead to it, or one text such as "line 4".')
+    old: str | None
+    written: str | None
+    current: str | None
+
+
 class SampleRow(BaseModel):
     table: str
     action: Literal["insert", "update", "delete", "none"]
@@ -110,6 +120,18 @@ class SampleRow(BaseModel):
     conflict: str = Field(description="Why the action is not taken. It is empty if there is no conflict.")
     written: list[str | None] | None = Field(None, description="The values after the mistake's update.")
     title: str = Field("", description="The name by which people know the row or its parent, if any.")
+    title_column: str = Field("", description="The column that has the title, unless it is the parent's.")
+    parts: list[ValuePart] = Field([], description="The first keys or lines that an update sets.")
+
+
+class Blocker(BaseModel):
+    """The live rows that cause the conflict of `table` with this `reason`."""
+
+    table: str
+    reason: str
+    rows: int
+    samples: list[SampleRow] = Field(description="The keys and titles of the first of them.")
+    transactions: list[str] = Field(description="Those that wrote them since the mistake, if all are known.")
 
 
 class NearbyValues(BaseModel):
@@ -135,6 +157,7 @@ class Samples(BaseModel):
     common_values: list[GroupValue]
     sample_notes: list[str] = Field(description="Sentences about the rows that contain their values.")
     nearby_values: list[NearbyValues]
+    blockers: list[Blocker]
     samples_expire_at: Time
 
 

@@ -50,6 +50,7 @@ class RepairedTable(BaseModel):
     unchanged: int = Field(description="Rows that already have their old state.")
     conflicts: int
     added_columns: list[str]
+    merged: int = Field(0, description="Updated rows in which a value keeps a later edit of another part.")
 
 
 class RepairConflict(BaseModel):
@@ -57,6 +58,7 @@ class RepairConflict(BaseModel):
     reason: str
     rows: int
     columns: list[str] = Field(description="The columns to keep in order to resolve it, if that would.")
+    blocked: int = Field(0, description="How many of the rows only depend on one with another conflict.")
 
 
 class RepairGroup(BaseModel):
@@ -120,6 +122,8 @@ class TableOutline(BaseModel):
     lead_kind: str = Field(description="The kind of change that the mistake was about, in one table.")
     parent_column: str = Field(description="The column that refers to the same table, if any.")
     deleted_at_once: int = Field(description="Rows, as of sessions, that were deleted within seconds.")
+    prefix: str = Field("", description="The start of its name, if that only names an application.")
+    is_log: bool = Field(False, description="Its name says that it records the changes of other tables.")
 
 
 class RepairCounts(BaseModel):
@@ -143,6 +147,11 @@ class RepairCounts(BaseModel):
     doubted: list[str] = Field([], description="Tables with conflicts, in which keys may have been reused.")
     dependent: list[str] = Field([], description="Tables whose rows to delete may belong to skipped rows.")
     outline: list[TableOutline] = Field([], description="The tables, with parents before their children.")
+    partly_mergeable: dict[str, list[str]] = Field(
+        {}, description="By table, columns in which `keep_columns` keeps only the JSON keys that conflict."
+    )
+    clearing: list[str] = Field([], description="The `referring` tables in which a delete sets NULL.")
+    audit_rows: dict[str, int] = Field({}, description="By table, the inserted rows that log the mistake.")
 
 
 class JobRisk(BaseModel):
@@ -195,6 +204,8 @@ class JobRepair(RepairSelection):
     )
     trust_keys: bool = False
     keep_bookkeeping: bool = False
+    merge_values: bool = False
+    keep_audit_rows: bool = False
     allow_overlaps: bool = False
     allow_duplicates: bool = False
     skip_conflicts: bool

@@ -94,7 +94,8 @@ class RowsCommand(JobCommand):
             return "\n".join([super().format_result(view), *groups])
         headline = headline_of(report, values.samples, values.origin) if report.groups else None
         lines = [
-            format_result(view, headline=str(headline or ""), nearby=values.nearby) + format_details(view)
+            format_result(view, headline=str(headline or ""), nearby=values.nearby, blockers=values.blockers)
+            + format_details(view)
         ]
         lines += [f"  note: {printable(note)}" for note in values.notes]
         if report.groups:

@@ -16,11 +16,12 @@ from jobs.runtime.summaries import is_access_report
 from jobs.times import format_time as format_exact_time
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
-from pgbr.util.text import join_first
+from pgbr.util.text import join_first, pluralize
 
 if TYPE_CHECKING:
     from jobs.repair.engine.model.advice import Advice
     from jobs.repair.engine.model.nearby import Nearby, NearbyLine, NearbyValues
+    from jobs.repair.engine.model.samples import Blocker
 
 
 MAX_WARNINGS = 20
@@ -35,10 +36,11 @@ def format_result(
     *,
     headline: str = "",
     nearby: Sequence[NearbyValues] = (),
+    blockers: Sequence[Blocker] = (),
 ) -> str:
     """Describe a job's result in a few lines. `warnings` are those to list, by default all.
 
-    `headline` and `nearby` have a preview's row values, for a user who may see them.
+    `headline`, `nearby` and `blockers` have a preview's row values, for a user who may see them.
     """
     if warnings is None:
         warnings = view.warnings
@@ -56,7 +58,7 @@ def format_result(
         last = recovery.last_commit_at
         moment = format_exact_time(last) if last else "before the base backup"
         lines += [f"  last commit recovered: {moment}"]
-    lines += _format_repair(view, headline, nearby)
+    lines += _format_repair(view, headline, nearby, blockers)
     if view.kept_name:
         undo = command(f"undo {view.id}")
         lines += [f"  undo    `{undo}` (previous data: {printable(view.kept_name)})"]
@@ -105,7 +107,9 @@ def _format_backup(view: JobView) -> list[str]:
     return lines
 
 
-def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues]) -> list[str]:
+def _format_repair(
+    view: JobView, headline: str, nearby: Sequence[NearbyValues], blockers: Sequence[Blocker]
+) -> list[str]:
     """Return the lines with the counts of a repair or its preview, and the command that applies a preview."""
     repair = view.repair_record
     if not repair.result:
@@ -126,11 +130,14 @@ def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues])
     table_label = "preview" if is_preview else "changed"
     for table in report.shown_tables:
         lines += ["  " + printable(f"{table_label} {table.describe(is_preview=is_preview)}")]
-    conflict_label = "skipped" if repair.skip_conflicts or not is_preview else "conflict:"
-    for conflict in sorted(report.conflicts, key=lambda one: report.place_of(one.table)):
-        lines += ["  " + printable(f"{conflict_label} {conflict}")]
+    lines += _format_conflicts(view, advice, blockers)
+    if report.audit_rows and repair.options["keep_audit_rows"]:
+        lines += [
+            "  " + printable(f"kept    {name}: {pluralize(rows, 'audit row')}")
+            for name, rows in report.audit_rows.items()
+        ]
         if is_preview:
-            lines += [f"    {printable(advice.remedy(conflict))}"]
+            lines += ["  To delete the audit rows too, add `--no-keep-audit-rows`."]
     if not lines:
         lines += ["  no changes"]
     if report.skipped_kept:
@@ -152,6 +159,29 @@ def _format_repair(view: JobView, headline: str, nearby: Sequence[NearbyValues])
     if is_preview and report.counters:
         options = " ".join(f"--adjust-column {shlex.quote(name)}" for name in report.counters)
         lines += [f"  If these are totals that later writes added to, add `{printable(options)}`."]
+    return lines
+
+
+def _format_conflicts(view: JobView, advice: Advice, blockers: Sequence[Blocker]) -> list[str]:
+    """Return a line for each conflict, with a preview's advice. Those that follow from others come last."""
+    report = advice.report
+    is_preview = view.subject.kind in PREVIEWS
+    by_conflict = {(blocker.table, blocker.reason): blocker for blocker in blockers}
+    lines = []
+    for conflict in sorted(report.conflicts, key=lambda one: (one.is_blocked, report.place_of(one.table))):
+        label = "blocked:" if conflict.is_blocked else "conflict:"
+        if view.repair_record.skip_conflicts or not is_preview:
+            label = "skipped"
+        lines += ["  " + printable(f"{label} {conflict}")]
+        if conflict.is_blocked or not is_preview:
+            continue
+        blocker = by_conflict.get((conflict.table, conflict.reason))
+        if blocker:
+            lines += [f"    In the way: {printable(str(blocker))}."]
+        lines += [f"    {printable(advice.remedy(conflict))}"]
+        if blocker and blocker.transactions:
+            adding = _adding(view, blocker.transactions)
+            lines += [f"    To also revert the transactions that wrote it, run `{adding}`."]
     return lines
 
 

@@ -8,9 +8,10 @@ from itertools import groupby
 from os.path import commonprefix
 
 from dashboard.management.text import format_table, printable
-from jobs.repair.engine.model.conventions import bookkeeping_of, holds_secret, title_columns
+from jobs.repair.engine.model.conventions import bookkeeping_of, holds_secret
 from jobs.repair.engine.model.reasons import for_display
-from jobs.repair.engine.model.report import Sample
+from jobs.repair.engine.model.samples import Sample
+from jobs.repair.engine.model.value_parts import ValuePart
 from pgbr.logs import escape_controls
 
 PIPE_WIDTH = 120
@@ -81,10 +82,10 @@ def _main_columns(samples: list[Sample]) -> list[str]:
         if sample.action != "update" and sample.old and sample.current:
             triples = zip(sample.columns, sample.old, sample.current, strict=True)
             changed.update(name for name, old, current in triples if old != current)
-    first = [*key, *title_columns(tuple(names))[:1]]
+    first = [*key, *samples[0].title_columns[:1]]
     first += sorted((name for name in names if name in changed), key=lambda name: bool(bookkeeping_of(name)))
     is_looked_up = any(sample.action == "none" and not sample.stays for sample in samples)
-    is_unknown = not title_columns(tuple(names)) and any(sample.action != "update" for sample in samples)
+    is_unknown = not samples[0].title_columns and any(sample.action != "update" for sample in samples)
     if is_looked_up or is_unknown or not key:
         first += [name for name in names if not holds_secret(samples[0].table, name)]
     return list(dict.fromkeys(first))
@@ -117,6 +118,8 @@ def _action(sample: Sample, max_chars: int | None) -> str:
 def _cell(sample: Sample, name: str, max_chars: int | None) -> str:
     if name not in sample.columns:
         return ""
+    if max_chars and sample.parts_of(name):
+        return "*" + _cut("; ".join(map(_format_part, sample.parts_of(name))), 2 * max_chars)
     at = sample.columns.index(name)
     values = list(dict.fromkeys(format_value(row[at]) for row in (sample.old, sample.current) if row))
     if max_chars and len(values) > 1 and max(map(len, values)) > max_chars:
@@ -125,6 +128,11 @@ def _cell(sample: Sample, name: str, max_chars: int | None) -> str:
             values = [f"…{value[start:]}" for value in values]
     mark = "*" if name in sample.changed else ""
     return mark + " -> ".join(_cut(value, max_chars) for value in values)
+
+
+def _format_part(part: ValuePart) -> str:
+    old, current = ("(none)" if text is None else escape_controls(text) for text in (part.old, part.current))
+    return f"{escape_controls(part.name)}: {old} -> {current}"
 
 
 def _cut(text: str, max_chars: int | None) -> str:

@@ -26,6 +26,7 @@ from jobs.repair.orders.source import Transactions
 from jobs.repair.previews import stored
 from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.reading import ChangeReader, ReadChanges, Replayed
+from jobs.repair.sources.from_transaction.blocking_writers import with_writers
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.preflight.run import blocking_findings
 from jobs.runtime.control import JobControl
@@ -152,6 +153,8 @@ class _Run(ChangeReader):
         warnings = self.check(lock)
         found = self.read(lock, replayed)
         report = preview_repair(lock, self.control, found.changes, self.flags, self.policy(lock, found))
+        if found.later_wal and report.blockers:
+            report = replace(report, blockers=with_writers(report.blockers, found.later_wal))
         return Outcome(self._result(report, warnings, self._keep(found, report)))
 
     def repair(self, lock: TargetLock) -> Outcome:

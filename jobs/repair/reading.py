@@ -12,7 +12,7 @@ from jobs.models import RestoreJob
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes
-from jobs.repair.engine.model.report import Sample
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.key_evidence import KeyEvidence
 from jobs.repair.keys import truncations
 from jobs.repair.keys.key_history import KeyHistory

@@ -24,7 +24,7 @@ from jobs.repair.engine.planning.policy import CHOICES, Policy
 from jobs.repair.engine.tables.column_mapping import MAPPING, MAPPING_FORM
 from jobs.repair.engine.tables.column_names import QUALIFIED
 from jobs.repair.orders.order import RepairOrder, recorded_order, recorded_report
-from jobs.repair.orders.source import OldState, Source, State, Transactions
+from jobs.repair.orders.source import OldState, Period, Source, State, Transactions
 from jobs.repair.previews import stored
 from jobs.repair.selections.selection import FLAGS, SELECTION, Condition, RepairSelection, parse_where
 from jobs.requests.build import default_source_database
@@ -241,10 +241,18 @@ def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User)
     order, report = recorded_order(row, stored.load_filter(row)), recorded_report(row.repair_record.result)
     selection = order.selection
     where = tuple(_bound_to(selection.tables, condition) for condition in selection.where)
-    tables = (*selection.tables, *(report.referring if report else ()))
+    tables = tuple(dict.fromkeys([*selection.tables, *(report.referring if report else ())]))
+    source = order.source
+    if report and report.clearing:  # Only a period has the updates that cleared the references.
+        if not isinstance(source, Period):
+            source = rules.require_start(replace(order, preview_id=None)).until(State())
+        selection = replace(
+            selection, only=tuple(kind for kind in KINDS if kind in (*selection.kinds, "updated"))
+        )
     return replace(
         order,
         mode=PREVIEW.mode,
+        source=source,
         selection=replace(selection, tables=tables, where=where),
         policy=replace(order.policy, groups=()),
         keys=keys,

@@ -227,6 +227,12 @@ _ROWS = (
         "Check the skipped rows, and correct those that are still wrong.",
     ),
     Risk(
+        "kept-mistake",
+        Effect.UNFINISHED,
+        "A later value that the repair keeps is an edit of the wrong one. `--keep-column` accepts this.",
+        "Correct these values in the application. The preview's samples have the old ones.",
+    ),
+    Risk(
         "overlapping-tree",
         Effect.UNFINISHED,
         "The nodes of a nested set overlap after the repair. `--allow-overlaps` accepts this.",

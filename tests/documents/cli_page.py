@@ -67,7 +67,8 @@ IN_GUIDES = {
         "[selections](repair.md#select-tables-columns-and-rows)": "--only --column --where --where-new",
         "[periods](repair.md#revert-a-period)": "--until --group",
         "[writing, as in a restore](#restore-options)": "--keep-days --lock-timeout",
-        "[conflicts](repair.md#conflicts)": "--skip-conflicts --keep-column --keep-bookkeeping --keep-table "
+        "[conflicts](repair.md#conflicts)": "--skip-conflicts --keep-column --keep-bookkeeping "
+        "--merge-values --keep-audit-rows --keep-table "
         "--adjust-column --discard-edit --trust-keys --allow-overlaps --allow-duplicates",
     },
     "schedule add": {

@@ -27,7 +27,8 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
-from jobs.repair.engine.model.report import Conflict, RepairReport, Sample
+from jobs.repair.engine.model.report import Conflict, RepairReport
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, State

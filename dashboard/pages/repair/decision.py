@@ -23,12 +23,13 @@ from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.repair.engine.model.advice import PASSING, Advice
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES
-from jobs.repair.engine.model.headline import titles_of
+from jobs.repair.engine.model.headline import short_name, titles_of
 from jobs.repair.engine.model.reasons import PARENT_SKIPPED
-from jobs.repair.engine.model.report import CommonValue, Conflict, Group, RepairReport, Sample
+from jobs.repair.engine.model.report import CommonValue, Conflict, Group, RepairReport
+from jobs.repair.engine.model.samples import Blocker, Sample
 from jobs.repair.engine.planning.policy import CHOICES, Policy
 from jobs.repair.orders.order import recorded_report
-from pgbr.util.text import join_names
+from pgbr.util.text import join_names, pluralize
 
 ON = "on"  # The value of a switch.
 # More transactions were selected in bulk, and a run of similar ones can include the application's writes.
@@ -39,6 +40,10 @@ RESTORE_INSTEAD = (
 )
 # These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
 REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
+MERGING = "merge_values"
+AUDIT = "keep_audit_rows"
+DELETE_AUDIT = "delete_audit_rows"
+DEFAULT_REMEDIES = [(name, ON) for name, choice in CHOICES.items() if choice.is_on]
 REMEDY_LABELS = {
     "keep_columns": "Keep the later values of",
     "adjust_columns": "Adjust",
@@ -75,6 +80,7 @@ class ConflictLine:
     is_folded: bool
     titles: list[str]
     is_passing: bool
+    blocker: Blocker | None
 
 
 class Decision:
@@ -170,14 +176,17 @@ class Decision:
                 own.append(Box("table", table, "all of these"))
         return [TableBoxes(table, own, _records_migrations(table)) for table, own in boxes.items()]
 
-    def conflicts(self, samples: Sequence[Sample]) -> list[ConflictLine]:
-        """Return the conflicts that are no questions, with those that follow from another's last.
+    def conflicts(self, samples: Sequence[Sample], blockers: Sequence[Blocker]) -> list[ConflictLine]:
+        """Return the conflicts that are no questions, and do not only follow from another's.
 
         A checkbox that resolves several is beside the first.
         """
         offered = set(self._shown_remedies)
         found: list[ConflictLine] = []
+        by_conflict = {(blocker.table, blocker.reason): blocker for blocker in blockers}
         for conflict in sorted(self._others, key=self._urgency):
+            if conflict.is_blocked:
+                continue
             remedies = [remedy for remedy in self._remedies_for(conflict) if remedy not in offered]
             offered.update(remedies)
             boxes = [self._remedy_box(*remedy) for remedy in remedies]
@@ -188,7 +197,8 @@ class Decision:
             is_passing = self._is_skipped_anyway(conflict)
             if is_passing:
                 remedy = f"{PASSING} They stay deleted, and do not stop the repair."
-            found.append(ConflictLine(conflict, remedy, boxes, is_folded, titles, is_passing))
+            blocker = by_conflict.get((conflict.table, conflict.reason))
+            found.append(ConflictLine(conflict, remedy, boxes, is_folded, titles, is_passing, blocker))
         return found
 
     def _is_skipped_anyway(self, conflict: Conflict) -> bool:
@@ -197,7 +207,7 @@ class Decision:
     def _urgency(self, conflict: Conflict) -> tuple[bool, int]:
         return conflict.template == PARENT_SKIPPED, self._report.place_of(conflict.table)
 
-    def bookkeeping_box(self) -> Box:
+    def _bookkeeping_box(self) -> Box:
         """Return the switch for the bookkeeping columns. It has no label if the mistake changed none."""
         names: list[str] = []
         for table in self._report.outline:
@@ -205,9 +215,33 @@ class Decision:
         label = f"Keep later changes of {join_names(names)}" if names else ""
         return replace(self._remedy_box(BOOKKEEPING, ON), label=label, help="")
 
+    def _merging_box(self) -> Box:
+        """Return the switch for merging. It has no label while it is on and has merged nothing."""
+        box = replace(self._remedy_box(MERGING, ON), help="")
+        rows = sum(table.merged for table in self._report.tables)
+        if rows:
+            return replace(box, label=f"Keep the later edits inside the values of {pluralize(rows, 'row')}")
+        return replace(box, label="") if box.is_shown or not self._report.conflicts else box
+
+    def _audit_box(self) -> Box:
+        """Return the checkbox that turns `keep_audit_rows` off. It has no label if there are no such rows."""
+        keeping = self._remedy_box(AUDIT, ON)
+        rows = self._report.audit_rows
+        label = ""
+        if rows:
+            tables = join_names([short_name(table) for table in rows])
+            label = (
+                f"Also delete the {pluralize(sum(rows.values()), 'row')} of {tables} with the mistake's log"
+            )
+        return Box(DELETE_AUDIT, ON, label, not keeping.is_ticked, not keeping.is_shown)
+
+    def default_boxes(self) -> list[Box]:
+        """Return the checkboxes of the choices that are on by default. One without a label is hidden."""
+        return [self._bookkeeping_box(), self._merging_box(), self._audit_box()]
+
     def earlier_remedies(self) -> list[Box]:
         """Return the remedies that the job has used, so that they can be cleared."""
-        remedies = [remedy for remedy in self._shown_remedies if remedy != (BOOKKEEPING, ON)]
+        remedies = [remedy for remedy in self._shown_remedies if remedy not in DEFAULT_REMEDIES]
         return [replace(self._remedy_box(*remedy), help="") for remedy in remedies]
 
     def _read(self, data: QueryDict) -> None:
@@ -219,6 +253,8 @@ class Decision:
         self._remedies = []
         for name in REMEDIES:
             self._remedies += [(name, value) for value in data.getlist(name)]
+        if DELETE_AUDIT not in data:
+            self._remedies.append((AUDIT, ON))
         for question in self.questions:
             for answer in question.answers:
                 if answer.value == data.get(question.name):

@@ -102,7 +102,7 @@ def _decision_context(decision: Decision, report: RepairReport, values: RowValue
     opened = headline.table if headline and headline.is_update else ""
     tables = table_lines(report, samples, decision.tables(values.common_values), opened)
     shown = unfolded_count(tables, must_choose=decision.must_choose)
-    conflicts = decision.conflicts(samples)
+    conflicts = decision.conflicts(samples, values.blockers)
     questions = []
     for question in decision.questions:
         answer = decision.answers.get(question.name)
@@ -115,6 +115,7 @@ def _decision_context(decision: Decision, report: RepairReport, values: RowValue
         "questions": questions,
         "conflict_lines": conflicts,
         "folded_conflicts": [line for line in conflicts if line.is_folded],
+        "blocked": [conflict for conflict in report.conflicts if conflict.is_blocked],
         "shown_tables": tables[:shown],
         "folded_tables": tables[shown:],
         "nearby": {
@@ -170,6 +171,8 @@ def _describe_choices(row: RestoreJob) -> Iterator[tuple[str, object]]:
     for name, choice in CHOICES.items():
         if name == "groups" and repair.get(name):
             yield choice.label, f"only the {len(repair[name]):,} selected"
-        elif repair.get(name):
+        elif choice.is_on and repair.get(name) is False:
+            yield choice.label, "no"
+        elif repair.get(name) and not choice.is_on:
             yield choice.label, "yes" if choice.is_switch else ", ".join(repair[name])
     yield from ((field.label, row.flags[field.name]) for field in REPAIR_FIELDS if field.name in row.flags)

@@ -9,7 +9,8 @@ from os.path import commonprefix
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.headline import short_name
-from jobs.repair.engine.model.report import Conflict, RepairReport, Sample
+from jobs.repair.engine.model.report import Conflict, RepairReport
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.planning.policy import CHOICES
 from jobs.row_history.display import Excerpt, excerpt
 from pgbr.util.text import join_names
@@ -34,11 +35,15 @@ class Answer:
 
 @dataclass(frozen=True)
 class ValueLine:
-    """A column of a row, with its values before the mistake, after it, and now."""
+    """A column of a row, with its values before the mistake, after it, and now.
+
+    If it has a `part`, they are those of that key or line.
+    """
 
     title: str
     column: str
     values: list[Excerpt]
+    part: str = ""
 
 
 @dataclass(frozen=True)
@@ -73,7 +78,11 @@ class Question:
         lines = []
         for sample in own[:MAX_ROWS]:
             for name in self.columns:
-                if name in sample.columns:
+                parts = [part for part in sample.parts_of(name) if part.was_changed_again]
+                for part in parts[:MAX_ROWS]:
+                    values = _excerpts([part.old, part.written, part.current])
+                    lines.append(ValueLine(sample.label, name, values, part.name))
+                if name in sample.columns and not parts:
                     lines.append(ValueLine(sample.label, name, _three_values(sample, name)))
         return lines
 
@@ -82,9 +91,13 @@ def _three_values(sample: Sample, name: str) -> list[Excerpt]:
     """An earlier release has not stored the value after the mistake."""
     place = sample.columns.index(name)
     sides = [sample.old, sample.written, sample.current]
-    texts = [side[place] or "" for side in sides if side]
-    difference = len(commonprefix(texts))  # noqa: RUF071  # not paths
-    return [excerpt(side[place], difference) if side else Excerpt(None, is_unread=True) for side in sides]
+    excerpts = iter(_excerpts([side[place] for side in sides if side]))
+    return [next(excerpts) if side else Excerpt(None, is_unread=True) for side in sides]
+
+
+def _excerpts(values: list[str | None]) -> list[Excerpt]:
+    difference = len(commonprefix([value or "" for value in values]))  # noqa: RUF071  # not paths
+    return [excerpt(value, difference) for value in values]
 
 
 def is_question(report: RepairReport, conflict: Conflict) -> bool:
@@ -110,13 +123,16 @@ def questions_of(report: RepairReport) -> list[Question]:
 def _answers(report: RepairReport, table: str, columns: list[str]) -> Iterator[Answer]:
     advice = Advice(report)
     others = _other_columns(report, table, columns)
-    if others is not None:
-        label = (
-            f"Restore {join_names(others) or 'the other columns'}, and keep the later {join_names(columns)}"
-        )
+    partly = [name for name in columns if name in report.partly_mergeable.get(table, ())]
+    if others is not None or partly:
+        label = _restore_label(columns, others or [], partly)
         remedies = [("keep_columns", advice.column_option(table, name)) for name in columns]
         yield Answer(RESTORE, label, columns=columns, remedies=remedies)
-    yield Answer(LEAVE, "Leave as it is now", "Not advised." if advice.against_skipping else "")
+    yield Answer(LEAVE, "Leave as it is now", "Not advised." if advice.against_skipping or partly else "")
+    yield from _adjusting_answers(report, table, columns)
+
+
+def _adjusting_answers(report: RepairReport, table: str, columns: list[str]) -> Iterator[Answer]:
     counters = {name: option for name in columns if (option := counter_option(report, table, name))}
     if counters:
         remedies = [("adjust_columns", option) for option in counters.values()]
@@ -125,6 +141,15 @@ def _answers(report: RepairReport, table: str, columns: list[str]) -> Iterator[A
     if len(counters) > 1:
         for name, option in counters.items():
             yield Answer(f"adjust {name}", f"Adjust only {name}", "", [name], [("adjust_columns", option)])
+
+
+def _restore_label(columns: list[str], others: list[str], partly: list[str]) -> str:
+    if not partly:
+        return (
+            f"Restore {join_names(others) or 'the other columns'}, and keep the later {join_names(columns)}"
+        )
+    restored = join_names([*others, f"the other keys of {join_names(partly)}"])
+    return f"Restore {restored}, and keep what was changed again"
 
 
 def _other_columns(report: RepairReport, table: str, columns: list[str]) -> list[str] | None:

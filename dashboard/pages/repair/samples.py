@@ -6,9 +6,10 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from jobs.repair.engine.model.conventions import bookkeeping_of, title_columns
+from jobs.repair.engine.model.conventions import bookkeeping_of
 from jobs.repair.engine.model.reasons import for_display
-from jobs.repair.engine.model.report import Sample
+from jobs.repair.engine.model.samples import Sample
+from jobs.repair.engine.model.value_parts import MAX_PARTS, ValuePart
 
 ACTIONS = {"insert": "Insert", "update": "Update", "delete": "Delete", "none": "No change"}
 
@@ -17,7 +18,8 @@ ACTIONS = {"insert": "Insert", "update": "Update", "delete": "Delete", "none": "
 class Cell:
     """One value of a sample row. It shows `old` and `current` if it `is_marked` or `is_kept`.
 
-    A marked value is changed back or in conflict. A kept one has a later write that stays.
+    A marked value is changed back or in conflict. A kept one has a later write that stays. If it has
+    `parts`, those are shown instead of the whole value.
     """
 
     column: str
@@ -25,6 +27,11 @@ class Cell:
     current: str | None
     is_marked: bool = False
     is_kept: bool = False
+    parts: Sequence[ValuePart] = ()
+
+    @property
+    def shown_parts(self) -> Sequence[ValuePart]:
+        return self.parts[:MAX_PARTS]
 
 
 @dataclass(frozen=True)
@@ -90,7 +97,7 @@ def _columns(samples: list[Sample], cells: list[dict[str, Cell]]) -> list[str]:
 
 
 def _leading(sample: Sample) -> list[str]:
-    return list(dict.fromkeys([*sample.key, *title_columns(tuple(sample.columns))[:1]]))
+    return list(dict.fromkeys([*sample.key, *sample.title_columns[:1]]))
 
 
 def _action(sample: Sample) -> str:
@@ -107,7 +114,7 @@ def _cells(sample: Sample) -> dict[str, Cell]:
     for name, old, current in zip(sample.columns, sample.old, sample.current, strict=True):
         # Long values are cut, so they can differ although they look the same.
         if name in sample.changed or (old != current and sample.action != "update"):
-            cells[name] = Cell(name, old, current, is_marked=True)
+            cells[name] = Cell(name, old, current, is_marked=True, parts=sample.parts_of(name))
         else:
             cells[name] = Cell(name, old, current, is_kept=old != current)
     return cells

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from dashboard.pages.repair.decision import TableBoxes
 from dashboard.pages.repair.samples import SampleTable, sample_tables
 from jobs.repair.engine.model.headline import short_name, titles_of
-from jobs.repair.engine.model.report import RepairReport, Sample
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.table_counts import TableReport
 
 MAX_UNFOLDED = 6
 MAX_OPEN_ROWS = 5
+
+
+class Titles(NamedTuple):
+    texts: list[str]
+    are_of_parents: bool
 
 
 @dataclass(frozen=True)
@@ -22,6 +29,7 @@ class TableLine:
     choice: TableBoxes | None
     bookkeeping: list[str]
     is_open: bool
+    blocked: int
 
     @property
     def name(self) -> str:
@@ -32,12 +40,18 @@ class TableLine:
         return sample_tables(self.rows, self.bookkeeping)
 
     @property
-    def own_titles(self) -> list[str]:
-        return titles_of(row for row in self.rows if row.title and not (row.stays or row.has_parents_title))
+    def planned_titles(self) -> Titles:
+        return _titles([row for row in self.rows if not (row.conflict or row.stays)])
 
     @property
-    def parents_titles(self) -> list[str]:
-        return titles_of(row for row in self.rows if row.has_parents_title and not row.stays)
+    def conflict_titles(self) -> Titles:
+        return _titles([row for row in self.rows if row.conflict and not row.stays])
+
+    @property
+    def in_conflict(self) -> str:
+        """A phrase such as "1 in conflict, 98 blocked"."""
+        counts = {"in conflict": self.counts.conflicts - self.blocked, "blocked": self.blocked}
+        return ", ".join(f"{rows:,} {state}" for state, rows in counts.items() if rows)
 
     @property
     def planned(self) -> list[str]:
@@ -46,9 +60,17 @@ class TableLine:
         verbs = {"bring back": counts.inserted, "restore": counts.updated, "delete": counts.deleted}
         phrases = [f"{rows:,} to {verb}" for verb, rows in verbs.items() if rows]
         phrases += [f"gets back the column {name}" for name in counts.added_columns]
+        if counts.merged:
+            phrases.append(f"{counts.merged:,} merged with later edits")
         if counts.unchanged:
             phrases.append(f"{counts.unchanged:,} unchanged")
         return phrases
+
+
+def _titles(rows: list[Sample]) -> Titles:
+    if own := titles_of(row for row in rows if row.title and not row.has_parents_title):
+        return Titles(own, are_of_parents=False)
+    return Titles(titles_of(row for row in rows if row.has_parents_title), are_of_parents=True)
 
 
 def table_lines(
@@ -67,7 +89,8 @@ def table_lines(
         if table == TableReport(name) and not (choice or own):
             continue
         is_open = _needs_values(own, is_subject=name == opened)
-        lines.append(TableLine(table, own, choice, report.outline_of(name).bookkeeping, is_open))
+        blocked = sum(conflict.blocked for conflict in report.conflicts if conflict.table == name)
+        lines.append(TableLine(table, own, choice, report.outline_of(name).bookkeeping, is_open, blocked))
     return lines
 
 

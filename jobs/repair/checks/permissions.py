@@ -18,7 +18,8 @@ from jobs.models import RestoreJob
 from jobs.pitr.servers import require_superuser
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.nearby import NearbyValues
-from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
+from jobs.repair.engine.model.report import CommonValue, RepairReport
+from jobs.repair.engine.model.samples import Blocker, Sample
 from jobs.repair.engine.model.secret_values import SecretMask
 from jobs.repair.orders.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.previews import stored
@@ -44,6 +45,7 @@ class RowValues:
     notes: list[str] = field(repr=False)
     nearby: list[NearbyValues] = field(repr=False)
     origin: Origin | None = field(repr=False)
+    blockers: list[Blocker] = field(repr=False)
     unmasked: RowValues | None = field(default=None, repr=False)
 
     def as_dict(self) -> dict[str, Any]:
@@ -55,6 +57,7 @@ class RowValues:
             "common_values": list(map(asdict, self.common_values)),
             "sample_notes": self.notes,
             "nearby_values": list(map(asdict, self.nearby)),
+            "blockers": [blocker.as_dict() for blocker in self.blockers],
             "samples_expire_at": iso_time(self.expires_at),
         }
 
@@ -110,6 +113,7 @@ def view_rows(row: RestoreJob, *, by: User) -> RowValues:
         stored.load_notes(row),
         stored.load_nearby_values(row),
         stored.load_origin(row),
+        stored.load_blockers(row),
     )
     return _masked(values, recorded_report(row.repair_record.result))
 
@@ -129,8 +133,9 @@ def _masked(values: RowValues, report: RepairReport | None) -> RowValues:
     if origin := values.origin:
         origin = replace(origin, key=mask.values(origin.table, origin.key), title=mask.text(origin.title))
     notes = list(map(mask.text, values.notes))
+    blockers = [replace(one, samples=list(map(mask.sample, one.samples))) for one in values.blockers]
     return RowValues(
-        values.expires_at, samples, values.conditions, common_values, notes, nearby, origin, values
+        values.expires_at, samples, values.conditions, common_values, notes, nearby, origin, blockers, values
     )
 
 

@@ -9,7 +9,7 @@ from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.model.changes import Changes, TableChanges, rows_file
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.engine.model.report import CommonValue, Group
-from jobs.repair.engine.planning import column_roles, counters, groups, remaining_inserts, trees
+from jobs.repair.engine.planning import audit_rows, column_roles, counters, groups, remaining_inserts, trees
 from jobs.repair.engine.planning.combining import combine_changes
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.planning.selecting import keep_nothing
@@ -36,6 +36,7 @@ class Chosen:
     """The staged tables, and what was learned before some of their changes were left out.
 
     `kept_records` are the tables whose records of migrations stay, because their definitions do.
+    `audit_rows` is as in a report.
     """
 
     links: Links
@@ -45,6 +46,7 @@ class Chosen:
     common_values: list[CommonValue] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     kept_records: list[str] = field(default_factory=list)
+    audit_rows: dict[str, int] = field(default_factory=dict)
 
 
 def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
@@ -57,6 +59,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         for staged in chosen.tables:
             mark_kept(staged, policy)
         _mark_adjusted(chosen.tables, policy.adjust_columns)
+        _find_audit_rows(session, selected, policy, chosen)
         if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
             chosen.groups = _find_groups(session, chosen.tables, policy.groups)
         if policy.selector:
@@ -130,8 +133,22 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
 
 
 def _is_unnamed_migration_table(table: TableChanges, policy: Policy) -> bool:
-    is_named = any(NamePattern(text, 1).matches(*table.key) for text in policy.named_tables)
-    return table.key[1] in MIGRATION_TABLES and not is_named
+    return table.key[1] in MIGRATION_TABLES and not _is_named(table, policy)
+
+
+def _is_named(table: TableChanges, policy: Policy) -> bool:
+    return any(NamePattern(text, 1).matches(*table.key) for text in policy.named_tables)
+
+
+def _find_audit_rows(session: Session, selected: Sequence[Staged], policy: Policy, chosen: Chosen) -> None:
+    """Count the audit rows, and leave them out if the policy says so. Naming their table reverts them."""
+    for staged in selected:
+        if _is_named(staged.changes, policy):
+            continue
+        if rows := audit_rows.count_audit_rows(session, staged, selected, chosen.links):
+            chosen.audit_rows[staged.live.name] = rows
+            if policy.keep_audit_rows:
+                audit_rows.keep_audit_rows(session, staged)
 
 
 def _add_named_references(session: Session, tables: Sequence[Staged], reissued: list[int]) -> None:
@@ -194,7 +211,8 @@ def _unmatched(texts: set[str], changes: Changes, tables: Sequence[Staged]) -> s
 
 
 def mark_kept(staged: Staged, policy: Policy) -> None:
-    """Add the columns whose later values the policy keeps. Raises `InvalidFlags`."""
+    """Record which later values the policy keeps or merges. Raises `InvalidFlags`."""
+    staged.can_merge = policy.merge_values and (policy.trust_keys or not staged.has_doubted_keys)
     staged.kept += names_in_table(policy.keep_columns, staged.live.table.key, staged.names)
     if policy.keep_bookkeeping:
         staged.kept += staged.bookkeeping

@@ -26,6 +26,7 @@ from jobs.repair.engine.explaining.cautions import (
     plan_risks,
 )
 from jobs.repair.engine.keys.key_sequences import positions_to_reach
+from jobs.repair.engine.merging.rows import merge_updates
 from jobs.repair.engine.model.advice import PASSING, Advice
 from jobs.repair.engine.model.changes import Changes, TableChanges
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
@@ -111,6 +112,7 @@ def reverse_changes(
         policy,
         keep_columns=(*policy.keep_columns, *state["keep_columns"]),
         allow_overlaps=state.get("allow_overlaps", False),
+        merge_values=state.get("merge_values", True),
         can_adjust=False,
         first_xid=state.get("xid"),
         includes_trigger_writes=not _has_skipped_triggers(journal),
@@ -226,6 +228,7 @@ def _positions_to_reach(
 
 def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> float:
     """Hold back the writers, and return the time at which that began."""
+    merge_updates(session, tables)  # Only the values that are written from now on are merged under the lock.
     started = time.monotonic()
     live = [staged.live.table for staged in tables]
     altered = [staged.live.table.oid for staged in tables if staged.changes.dropped]
@@ -257,7 +260,7 @@ def _refuse_conflicts(
         else:
             report.warnings.append(f"{skipped} {PASSING}")
         return with_samples(session, tables, report, is_pending=False)
-    report.needed.extend(advice_facts.needed_tables(session, tables, report))
+    report = advice_facts.for_deciding(session, tables, report)
     advice = " ".join([*Advice(report).sentences(), *interleaved_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
     raise HasConflicts(message, with_samples(session, tables, report))
@@ -296,6 +299,7 @@ def _save(
         "keep_columns": sorted(set(policy.keep_columns)),
         "kept": [sorted(set(staged.kept)) for staged in tables],
         "allow_overlaps": policy.allow_overlaps,
+        "merge_values": policy.merge_values,
         "adjusted": [staged.adjusted for staged in tables],
         "report": report.as_dict(),
         "warnings": report.warnings,

@@ -8,6 +8,7 @@ from jobs.repair.engine.choices import Chosen, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
 from jobs.repair.engine.explaining import (
     advice_facts,
+    causes,
     outline,
 )
 from jobs.repair.engine.explaining.cautions import (
@@ -48,7 +49,8 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         prepare_planning(session, tables)
         with planned(session, tables, policy) as (references, report):
             report = with_samples(session, tables, explained(session, chosen, report, changes, policy))
-        report.needed.extend(advice_facts.needed_tables(session, tables, report))
+            report.blockers.extend(causes.find_blockers(session, tables, references, chosen.links, report))
+        report = advice_facts.for_deciding(session, tables, report)
         _add_groups(session, chosen, report)
         for staged in tables:
             if policy.can_adjust and staged.changes.is_compared:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from jobs.repair.engine.choices import Chosen
 from jobs.repair.engine.explaining import (
     advice_facts,
+    causes,
     outline,
     returning_rows,
     skipped_triggers,
@@ -21,8 +22,10 @@ from jobs.repair.engine.explaining.cautions import (
 )
 from jobs.repair.engine.explaining.skipped import with_skipped
 from jobs.repair.engine.keys import reissued_keys, reused_keys
+from jobs.repair.engine.merging import rows as merging
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, Changes
-from jobs.repair.engine.model.report import RepairReport, Sample
+from jobs.repair.engine.model.report import RepairReport
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.planning import (
     counters,
     edited_keys,
@@ -97,6 +100,7 @@ def planned(
     live = [staged.live.table for staged in tables]
     references = catalog.references(session, live)
     with catalog.seeing_all_rows(session, live):
+        merging.merge_updates(session, tables)
         statements: list[str] = []
         for staged in tables:
             numbers = counters.changed_counters(staged, references)
@@ -111,7 +115,7 @@ def planned(
                 reused_keys.forget_present_rows(session, staged)
         counters.mark_partly_back(session, tables, references)
         find_conflicts(session, tables, references, max_rounds)
-        report = summary.count_rows(session, tables)
+        report = causes.with_dependents(session, tables, references, summary.count_rows(session, tables))
         for staged, counts in zip(tables, report.tables, strict=True):
             if staged.distrusts_keys and counts.conflicts:
                 report.doubted.append(counts.name)
@@ -139,6 +143,7 @@ def explained(
         warnings += policy.selector.warnings
         notes += policy.selector.notes
     for staged, counts in zip(chosen.tables, report.tables, strict=True):
+        report.risks.extend(merging.risks(staged))
         warnings += fit_warnings(staged)
         notes += type_notes(session, staged)
         report.unselected.extend(summary.similar_changes(staged, changes.others))
@@ -146,6 +151,7 @@ def explained(
             report.edited_columns[staged.live.name] = names
     warnings += plan_cautions(session, chosen.tables, report, policy, changes)
     report = replace(report, warnings=warnings, notes=notes, referring=changes.referring)
+    report = replace(report, clearing=changes.clearing, audit_rows=chosen.audit_rows)
     return with_skipped(session, chosen.tables, report)
 
 

@@ -33,7 +33,8 @@ from jobs.repair.engine.explaining.skipped import as_csv
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.nearby import NearbyValues
-from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
+from jobs.repair.engine.model.report import CommonValue, RepairReport
+from jobs.repair.engine.model.samples import Blocker, Sample
 from jobs.repair.engine.repeats import same_repairs
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.selections.selection import Filter, RepairSelection, parse_where
@@ -46,6 +47,7 @@ MAX_STORED_BYTES = 256 << 20  # of one job's encrypted changes
 FILTER, SAMPLES, COMMON_VALUES = "filter", "samples", "common values"
 NOTES, SKIPPED = "notes", "skipped"
 NEARBY = "nearby"
+BLOCKERS = "blockers"
 ORIGIN = "origin"
 FILES = "files"  # The number of chunks of each file of the changes. It is written last.
 FILE_PREFIX = "file "
@@ -90,6 +92,8 @@ def put_values(job_id: UUID, report: RepairReport) -> None:
         _put(job_id, NOTES, 0, _encode_json(report.notes))
     if report.nearby_values:
         _put(job_id, NEARBY, 0, _encode_json([asdict(one) for one in report.nearby_values]))
+    if report.blockers:
+        _put(job_id, BLOCKERS, 0, _encode_json([one.as_dict() for one in report.blockers]))
     if report.skipped_kept:
         _put(job_id, SKIPPED, 0, _encode(as_csv(report.skipped)))
 
@@ -113,6 +117,10 @@ def load_nearby_values(row: RestoreJob) -> list[NearbyValues]:
     return [NearbyValues(**one) for one in load_document(row.id, NEARBY) or ()]
 
 
+def load_blockers(row: RestoreJob) -> list[Blocker]:
+    return list(map(Blocker.from_dict, load_document(row.id, BLOCKERS) or ()))
+
+
 def load_notes(row: RestoreJob) -> list[str]:
     return load_document(row.id, NOTES) or []
 
@@ -130,7 +138,7 @@ def load_common_values(row: RestoreJob) -> list[CommonValue]:
 def load_samples(row: RestoreJob) -> list[Sample] | None:
     """Return the job's samples, or None. Show them only through `checks.permissions.view_rows`."""
     samples = load_document(row.id, SAMPLES)
-    return None if samples is None else [Sample(**sample) for sample in samples]
+    return None if samples is None else list(map(Sample.from_dict, samples))
 
 
 def available_until(row: RestoreJob, part: str = SAMPLES) -> datetime | None:

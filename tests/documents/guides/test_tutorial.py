@@ -142,7 +142,9 @@ def apply_preview(browser, overview):
     jobs = click(browser, overview, "Jobs")
     preview = wait_for(browser, click(browser, jobs, "Repair preview"), "Apply")
     action = re.search(r'action="([^"]+/apply/)"', preview.text)[1]
-    repair = submit(browser, preview, action, word="shop", step="go", keep_bookkeeping="on")
+    repair = submit(
+        browser, preview, action, word="shop", step="go", keep_bookkeeping="on", merge_values="on"
+    )
     assert "Reverted changes" in wait_for(browser, repair.url, "Repaired rows").text
     wait_for(browser, repair.url, "Undo …")
     wait_for(browser, overview, "Needs attention")

@@ -6,7 +6,8 @@ import pytest
 
 from jobs.repair.engine.choices import stage_chosen
 from jobs.repair.engine.model.changes import ChangedColumn, Changes, DroppedColumn, TableChanges, rows_file
-from jobs.repair.engine.model.report import MAX_VALUE_CHARS, HasConflicts
+from jobs.repair.engine.model.report import HasConflicts
+from jobs.repair.engine.model.value_parts import MAX_VALUE_CHARS
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.selections.selection import RepairSelection, parse_where

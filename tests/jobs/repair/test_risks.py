@@ -79,7 +79,8 @@ def test_preview_shows_the_risk_with_a_command_and_an_unticked_box_that_accept_i
     client.post(undo, {"word": "shop", "accept": "skipped-triggers"})
     assert shop.run(SUMS) == ["0 of 0"]
 
-    data = {"step": "go", "word": "shop", "keep_bookkeeping": "on", "accept": "skipped-triggers"}
+    data = {"step": "go", "word": "shop", "accept": "skipped-triggers"}
+    data |= {"keep_bookkeeping": "on", "merge_values": "on"}
     client.post(reverse("repair-apply", args=[preview.pk]), data)
     complete_queued()
     assert shop.run(SUMS) == ["0 of 30"]

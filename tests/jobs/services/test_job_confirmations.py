@@ -88,7 +88,7 @@ def test_a_restore_and_its_undo_redo_drop_and_rerun_need_a_confirmation(operator
 
 def test_a_repair_and_its_undo_redo_and_drop_need_a_confirmation(operator, backed_up):
     preview = backed_up.repair(preview=True).pk
-    page = f"jobs/repair/{preview}/apply", {"step": "go", "keep_bookkeeping": "on"}
+    page = f"jobs/repair/{preview}/apply", {"step": "go", "keep_bookkeeping": "on", "merge_values": "on"}
     api = f"POST /repairs/{preview}/apply", {}
     operator.confirm(Change(is_queued, page, f"repair shop --apply {preview}", api, name=backed_up.name))
     kept = "SELECT tablename FROM pg_tables WHERE schemaname LIKE 'pgbr%'"

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
+from jobs.repair.engine.explaining.row_ids import without_row_ids
 from jobs.repair.engine.model import reasons
-from jobs.repair.engine.model.report import HOLDS_VALUE, MAX_SAMPLES, RepairReport, Sample
+from jobs.repair.engine.model.report import HOLDS_VALUE, MAX_SAMPLES, RepairReport
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.planning.conflicts import conflicting_rows
 from jobs.repair.engine.planning.counters import possible_totals
 from jobs.repair.engine.staging.sets import hashed_joins
@@ -29,8 +32,10 @@ MAX_PATHS = 100
 def add_column_facts(
     tables: Sequence[Staged], references: Sequence[Reference], report: RepairReport, *, can_adjust: bool
 ) -> None:
-    """Fill `report.change_times` and `report.counters`."""
+    """Fill `report.change_times`, `report.partly_mergeable` and `report.counters`."""
     for staged, name in _clashing_columns(tables, report):
+        if name in staged.merges.partly:
+            report.partly_mergeable.setdefault(staged.live.name, []).append(name)
         if name in staged.times and name in staged.bookkeeping:
             report.change_times.setdefault(staged.live.name, []).append(name)
         elif can_adjust and name in possible_totals(staged, references):
@@ -47,10 +52,16 @@ def _clashing_columns(tables: Sequence[Staged], report: RepairReport) -> Iterato
                 yield staged, column.name
 
 
-def needed_tables(session: Session, tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:
-    """Yield the tables with a row that cannot come back, and to which other rows of the repair refer."""
+def for_deciding(session: Session, tables: Sequence[Staged], report: RepairReport) -> RepairReport:
+    """Return the report with the facts that only a user who must decide about its conflicts needs."""
     if not report.conflicts:
-        return
+        return report
+    needed = list(_needed_tables(session, tables, report))
+    return replace(report, needed=needed, counters=without_row_ids(session, tables, report.counters))
+
+
+def _needed_tables(session: Session, tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:
+    """Yield the tables with a row that cannot come back, and to which other rows of the repair refer."""
     by_oid = {staged.live.table.oid: staged for staged in tables}
     references = read_links(session).references
     for staged, counts in zip(tables, report.tables, strict=True):

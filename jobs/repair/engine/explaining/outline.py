@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from functools import cache
 
-from jobs.repair.engine.model.conventions import names_writer, title_columns
+from jobs.repair.engine.model.conventions import DJANGO_TABLE, is_log_name, names_writer, title_columns
 from jobs.repair.engine.model.report import KINDS, TableOutline
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.bounded import BoundedQueries
@@ -37,10 +37,14 @@ def outline_of(tables: Sequence[Staged], links: Links, deleted_soon: Mapping[int
         ordered.sort(key=lambda one: lead.live.table.oid not in reach[one.index])
     linked = {parent.table for child, parent in links.references if child.table != parent.table}
     linked.update(*children.values())
+    django_schemas = set()
+    for schema, _, name in (one.rpartition(".") for one in links.names.values()):
+        if name == DJANGO_TABLE:
+            django_schemas.add(schema)
     outline = []
     for staged in ordered:
         oid = staged.live.table.oid
-        is_minor = staged is not lead and oid not in linked and not _has_title(staged)
+        is_minor = staged is not lead and oid not in linked and not title_columns(tuple(staged.texts))
         outline.append(
             TableOutline(
                 staged.live.name,
@@ -49,9 +53,16 @@ def outline_of(tables: Sequence[Staged], links: Links, deleted_soon: Mapping[int
                 lead_kind=_main_kind(staged) if staged is lead else "",
                 parent_column=parent_columns.get(oid, ""),
                 deleted_at_once=deleted_soon.get(oid, 0) if is_minor else 0,
+                prefix=_prefix(staged, django_schemas),
+                is_log=is_log_name(staged.live.table.name),
             )
         )
     return outline
+
+
+def _prefix(staged: Staged, django_schemas: set[str]) -> str:
+    application, underscore, model = staged.live.table.name.partition("_")
+    return application + underscore if model and staged.live.table.schema in django_schemas else ""
 
 
 def _descendants(oid: int, children: dict[int, set[int]]) -> set[int]:
@@ -72,7 +83,7 @@ def _listing_rank(staged: Staged, descendants: int) -> tuple[int, bool, int, str
 
 
 def _has_title(staged: Staged) -> bool:
-    return bool(title_columns(tuple(staged.texts)))
+    return bool(staged.titles)
 
 
 def _main_kind(staged: Staged) -> str:
@@ -83,7 +94,7 @@ def _main_kind(staged: Staged) -> str:
     return next((kind for kind in KINDS if kind in kinds), "")
 
 
-def _lead_rank(staged: Staged, has_changed_children: bool) -> tuple[bool, bool, bool, bool]:
+def _lead_rank(staged: Staged, has_changed_children: bool) -> tuple[bool, ...]:
     """Rank a table as the subject of the repair. A parent whose counts follow its children is not that."""
     kind = _main_kind(staged)
     totals = set(staged.numbers) - set(staged.row_ids)
@@ -91,7 +102,8 @@ def _lead_rank(staged: Staged, has_changed_children: bool) -> tuple[bool, bool, 
     is_follower = kind == "updated" and has_changed_children and only_follows
     has_title = _has_title(staged)
     is_candidate = has_title and not is_follower
-    return not kind, not is_candidate and kind != "deleted", not has_title, kind == "inserted"
+    is_log = is_log_name(staged.live.table.name)
+    return not kind, is_log, not is_candidate and kind != "deleted", not has_title, kind == "inserted"
 
 
 def borrow_titles(session: Session, tables: Sequence[Staged], links: Links) -> None:
@@ -109,11 +121,19 @@ def borrow_titles(session: Session, tables: Sequence[Staged], links: Links) -> N
     for child, parent in sorted(references, key=lambda pair: (pair[1].table not in by_oid, pair[0].columns)):
         staged = by_oid[child.table]
         table = parents.get(parent.table)
+        if _may_be_another_row(staged, parent, by_oid):
+            continue
         # Of an order's customer and its approver, pgbr cannot tell whom people know it by.
         if table and ways[child.table, parent.table] == 1:
             query = _title_query(staged, child, table, parent)
             if query and is_free(table.source):
                 staged.parent_titles.append(query)
+
+
+def _may_be_another_row(child: Staged, parent: Key, by_oid: Mapping[int, Staged]) -> bool:
+    """Return whether the live parent may only have taken the key of the child's own."""
+    is_emptied = parent.table in by_oid and by_oid[parent.table].has_doubted_keys
+    return is_emptied or parent.table in child.reused_key_conditions
 
 
 def _title_query(staged: Staged, child: Key, table: LinkedTable, parent: Key) -> str:

@@ -35,6 +35,7 @@ INSTEAD_OF_SPLITTING = (
 )
 INSTEAD_OF_SKIPPING = "Instead, correct these rows in the application, or first revert their later changes."
 KEEP_BOOKKEEPING = "Keep the later value of {}, which only records the row's last change."
+KEEP_KEYS = "Use `--keep-column` for {}. The keys that were changed again stay, and the others are reverted."
 PASSING = "Such rows were deleted within seconds and no table refers to them, as with a session."
 # These conflicts concern rows that the mistake inserted, so skipping them leaves no old row missing.
 OF_INSERTS = (reasons.REWRITTEN, reasons.MOVED, reasons.KEY_EDITED, reasons.REFERRED_TO)
@@ -49,8 +50,15 @@ class Advice:
         """The columns whose later values it proposes to keep, as values of `--keep-column`."""
         names: set[str] = set()
         for conflict in self.report.conflicts:
-            names.update(self.column_option(conflict.table, name) for name in self.bookkeeping(conflict))
+            names.update(self.column_option(conflict.table, name) for name in self.to_keep(conflict))
         return sorted(names)
+
+    @property
+    def _partly_mergeable(self) -> set[str]:
+        options: set[str] = set()
+        for table, names in self.report.partly_mergeable.items():
+            options.update(self.column_option(table, name) for name in names)
+        return options
 
     def column_option(self, table: str, column: str) -> str:
         """Return TABLE.COLUMN for an option, or only the column if an earlier release made the report."""
@@ -128,6 +136,11 @@ class Advice:
         """Return the columns of a conflict that only record the row's last change."""
         return [name for name in conflict.columns if name in self._bookkeeping_in(conflict.table)]
 
+    def to_keep(self, conflict: Conflict) -> list[str]:
+        """Return the columns of a conflict that are bookkeeping, or in which only some JSON keys clash."""
+        names = [*self.bookkeeping(conflict), *self.report.partly_mergeable.get(conflict.table, ())]
+        return [name for name in conflict.columns if name in names]
+
     def _bookkeeping_in(self, table: str) -> list[str]:
         """Return the columns of a table that only record a row's last change.
 
@@ -137,7 +150,8 @@ class Advice:
 
     def remedy(self, conflict: Conflict) -> str:
         if self._is_resolved(conflict):
-            return KEEP_BOOKKEEPING.format(format_names(conflict.columns))
+            is_bookkeeping = self.bookkeeping(conflict) == conflict.columns
+            return (KEEP_BOOKKEEPING if is_bookkeeping else KEEP_KEYS).format(format_names(conflict.columns))
         if self.report.is_passing(conflict):
             return f"{PASSING} Skipping leaves them deleted."
         remedy = (
@@ -154,7 +168,10 @@ class Advice:
         report = self.report
         for name in self.keep_columns:
             option = f"`--keep-column {shlex.quote(name)}`"
-            yield f"The column {name} only records a row's last change, so use {option}."
+            if name in self._partly_mergeable:
+                yield f"To keep the later keys of {name} and revert its other keys, use {option}."
+            else:
+                yield f"The column {name} only records a row's last change, so use {option}."
         if report.counters:
             yield ADJUST_ADVICE.format(shlex.quote(report.counters[0]))
         if report.edited_columns:
@@ -165,7 +182,9 @@ class Advice:
             yield KEEP_ADVICE
         if self.against_skipping:
             yield f"{self.against_skipping} {self.instead_of_skipping}".strip()
-            yield from dict.fromkeys(self.remedy(one) for one in self.remaining if not one.columns)
+            yield from dict.fromkeys(
+                self.remedy(one) for one in self.remaining if not (one.columns or one.is_blocked)
+            )
         elif self.remaining:
             yield SKIP_ADVICE if report.has_changes else "No other row needs a change."
 
@@ -182,4 +201,4 @@ class Advice:
         return rows > 0
 
     def _is_resolved(self, conflict: Conflict) -> bool:
-        return bool(conflict.columns) and self.bookkeeping(conflict) == conflict.columns
+        return bool(conflict.columns) and self.to_keep(conflict) == conflict.columns

@@ -149,8 +149,8 @@ class Changes:
 
     `sequences` are the positions in the source, and `restarted` those of them that the mistake set back (see
     `key_sequences`). In the `emptied` tables, new rows may have taken old keys (see `reused_keys`).
-    `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
-    values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
+    `referring` and `clearing` are as in a report. `notes` contain row values, and `warnings` do not. `mapped`
+    are the values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
     For each of the `sequences` whose position is unknown, `estimated` has its live position at the
     time when the rows were read. `issued` has the highest number that a sequence had passed, if that is
     known. Each job finds it again, so it is not loaded. `commit_times` are those of reverted transactions, in
@@ -184,6 +184,7 @@ class Changes:
     risks: list[FoundRisk] = field(default_factory=list)
     unchecked: list[str] = field(default_factory=list)
     left_kinds: dict[str, list[str]] = field(default_factory=dict)
+    clearing: list[str] = field(default_factory=list)
 
     @property
     def is_set(self) -> bool:
@@ -223,6 +224,7 @@ class Changes:
             risks=[FoundRisk.from_dict(one) for one in values.get("risks", [])],
             unchecked=values.get("unchecked", []),
             left_kinds=values.get("left_kinds", {}),
+            clearing=values.get("clearing", []),
         )
 
 

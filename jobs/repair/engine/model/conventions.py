@@ -89,6 +89,18 @@ MIGRATION_TABLES = frozenset({
     "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
     "migrations", "schema_migrations", "SequelizeMeta",
 })  # fmt: skip
+# A log's name has one of the first words and none of the others, as in django_admin_log, PaperTrail's
+# versions and Spatie's activity_log. Events, journals and revisions often are the data itself.
+LOG_NAME = re.compile(
+    r"audit|activit|history|historical|trail|(?<![a-z])logs?(?![a-z])|change(s|_?logs?)?$|^versions$"
+)
+LEDGER_NAME = re.compile(r"ledger|outbox|queue|exchange")
+AUDIT_ACTIONS = frozenset({
+    "add", "added", "change", "changed", "create", "created", "delete", "deleted", "destroy", "edit",
+    "edited", "insert", "modified", "modify", "patch", "remove", "removed", "update", "updated",
+})  # fmt: skip
+DJANGO_TABLE = "django_migrations"  # Django starts the name of each table with that of its application.
+
 COUNT = re.compile(r"num_.+|numchild(ren)?|num[A-Z].*|(.+_)?count|.+Count")
 
 
@@ -110,6 +122,12 @@ def holds_secret(table: str, column: str) -> bool:
     if column.lower() in SECRET_IN_TABLE and SECRET_TABLE.search(table.lower()):
         return True
     return bool(SECRET_COLUMN.search(_plain(column)))
+
+
+def is_log_name(table: str) -> bool:
+    """Return whether a table's name says that it records the changes of others."""
+    name = re.sub("([a-z])([A-Z])", r"\1_\2", table).lower()
+    return bool(LOG_NAME.search(name)) and not LEDGER_NAME.search(name)
 
 
 def names_writer(name: str) -> bool:

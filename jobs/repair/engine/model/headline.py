@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from jobs.repair.engine.model.nearby import MAX_TITLES
-from jobs.repair.engine.model.report import MAX_SAMPLES, RepairReport, Sample, TableOutline
+from jobs.repair.engine.model.report import MAX_SAMPLES, RepairReport, TableOutline, readable_title
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.table_counts import TableReport
 from pgbr.util.text import join_names, pluralize
 
@@ -97,23 +98,28 @@ def short_name(table: str) -> str:
 
 def _from_origin(report: RepairReport, samples: Sequence[Sample], origin: Origin) -> _Subject | None:
     action = ACTIONS[origin.kind]
-    is_routine = action == "update" and set(origin.columns) <= set(
-        report.outline_of(origin.table).bookkeeping
-    )
-    if is_routine:
+    outline = report.outline_of(origin.table)
+    is_routine = action == "update" and set(origin.columns) <= set(outline.bookkeeping)
+    if is_routine or (outline.is_log and not outline.lead_kind):
         return None
     own = [sample for sample in samples if (sample.table, sample.action) == (origin.table, action)]
     for sample in own:
         if sample.key and all(sample.value(name) == value for name, value in origin.key.items()):
             if not sample.title:
                 return None
-            children = len(own) - len(_roots(own, report.outline_of(origin.table).parent_column) or own)
+            children = len(own) - len(_roots(own, outline.parent_column) or own)
             return replace(_subject([sample], rows=1), related=min(children, len(own) - 1))
     # The samples may have ended before the row. It is repaired if all of its table is.
     table = next((one for one in report.tables if one.name == origin.table), TableReport(origin.table))
     is_whole = not (table.conflicts or table.unchanged or origin.table in report.left_out)
     if origin.title and is_whole and _planned(table, action) > len(own):
-        return _Subject(origin.table, action, 1, [origin.title], origin.columns if action == "update" else [])
+        return _Subject(
+            origin.table,
+            action,
+            1,
+            [readable_title(origin.title)],
+            origin.columns if action == "update" else [],
+        )
     return None
 
 
@@ -192,7 +198,7 @@ def _describe(subject: _Subject, outline: TableOutline) -> str:
     """Return a phrase such as "body of the issue" or "12 rows of issues:", which the titles follow."""
     table = short_name(subject.table)
     if subject.rows == 1 and subject.titles:
-        thing = f"the {_noun(subject.table)}"
+        thing = f"the {_noun(subject.table, outline.prefix)}"
     else:
         thing = f"{pluralize(subject.rows, 'row')} of {table}{':' if subject.titles else ''}"
     if subject.has_parents_titles:
@@ -203,9 +209,9 @@ def _describe(subject: _Subject, outline: TableOutline) -> str:
     return f"{join_names(columns, MAX_COLUMNS)} {'of' if thing.startswith('the') else 'in'} {thing}"
 
 
-def _noun(table: str) -> str:
+def _noun(table: str, prefix: str) -> str:
     """Return the words for one row. Both public.categories and public.category_category give "category"."""
-    words = table.partition(".")[2].replace("_", " ").split()
+    words = table.partition(".")[2].removeprefix(prefix).replace("_", " ").split()
     noun = " ".join(dict.fromkeys(words))
     for ending, replacement in SINGULARS:
         if re.search(ending, noun):

@@ -77,7 +77,7 @@ REMEDIES = {
     PARENT_REUSED: TRUST,
     VIOLATION: Remedy("Change the constraint."),
     TAKEN: Remedy(
-        "The samples show the other row. Rename or move it in the application, and preview again.",
+        "Rename or move the other row in the application, and preview again.",
         "Skip these rows if they are already back.",
     ),
     PARENT_SKIPPED: Remedy("Resolve the parent's conflict first."),

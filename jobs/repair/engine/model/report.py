@@ -2,32 +2,35 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shlex
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 from itertools import chain
 from typing import Any
 
 from jobs.repair.engine.model import reasons
-from jobs.repair.engine.model.conventions import title_columns
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
+from jobs.repair.engine.model.samples import Blocker, Sample
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import FailedAtTarget
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
 
 MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
-MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
 MAX_TITLE_CHARS = 80
 MAX_TABLES_SHOWN = 10
+FIRST_JSON_TEXT = re.compile(r'\s*\{\s*"[^"]*"\s*:\s*("(?:[^"\\]|\\.)+")')
 KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
 HOLDS_VALUE = 'it has the value of a returning row in "{}"'  # as a sample's `conflict`
 # The fields of a `RepairReport` that are stored unencrypted, so none may contain row values.
 RECORDED_FIELDS = (
     "tables", "conflicts", "blocked_seconds", "groups", "counters", "parts", "left_out", "referring",
     "sequence_statements", "skipped_kept", "edited_columns", "unselected", "nearby", "change_times", "needed",
-    "doubted", "dependent", "outline",
+    "doubted", "dependent", "outline", "partly_mergeable", "clearing", "audit_rows",
 )  # fmt: skip
 STOP_WRITERS = (
     "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
@@ -42,7 +45,8 @@ class TableOutline:
     `bookkeeping` are the changed columns that only record a row's last change, such as updated_at. One table
     is what the mistake was about, and has the `lead_kind` of that change. `parent_column` refers to the same
     table. If the table has no title, no children and no changed parent, `deleted_at_once` counts its updated
-    rows that were deleted within seconds of the mistake.
+    rows that were deleted within seconds of the mistake. `prefix` starts the table's name, but does not say
+    what its rows are. A table `is_log` if its name says that it records the changes of others.
     """
 
     name: str
@@ -51,6 +55,8 @@ class TableOutline:
     lead_kind: str = ""
     parent_column: str = ""
     deleted_at_once: int = 0
+    prefix: str = ""
+    is_log: bool = False
 
 
 @dataclass(frozen=True)
@@ -93,13 +99,15 @@ class CommonValue:
 class Conflict:
     """The rows of a table that cannot be changed for one reason, such as "changed later in price".
 
-    `columns` are those that `Policy.keep_columns` would have to name to resolve the conflict.
+    `columns` are those that `Policy.keep_columns` would have to name to resolve the conflict. `blocked`
+    counts the `rows` that have it only because they depend on a row with another conflict.
     """
 
     table: str
     reason: str
     rows: int
     columns: list[str] = field(default_factory=list)
+    blocked: int = 0
 
     def __str__(self) -> str:
         return f"{pluralize(self.rows, 'row')} of {self.table}: {reasons.for_display(self.reason)}"
@@ -107,6 +115,10 @@ class Conflict:
     @property
     def template(self) -> str:
         return reasons.template_of(self.reason)
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.blocked == self.rows
 
     @property
     def is_interleaved(self) -> bool:
@@ -136,55 +148,6 @@ class Unselected:
 
 
 @dataclass(frozen=True)
-class Sample:
-    """One row as text, in the order of `columns`. `old` or `current` is None if the row is absent then.
-
-    `action` is "insert", "update", "delete", or "none" for a row that is only shown. `conflict` is the reason
-    why the action is not taken, or "". `key` names the identifying columns, and `changed` those that an
-    update sets. `written` has the values that the mistake gave an updated row. `title` is the text by which
-    people know the row or its parent, or "".
-    """
-
-    table: str
-    action: str
-    columns: list[str]
-    old: list[str | None] | None
-    current: list[str | None] | None
-    key: list[str] = field(default_factory=list)
-    changed: list[str] = field(default_factory=list)
-    conflict: str = ""
-    written: list[str | None] | None = field(default=None, compare=False)
-    title: str = field(default="", compare=False)
-
-    def value(self, name: str) -> str | None:
-        """Return a column's old value, or its current one if the row did not exist."""
-        values = self.old or self.current
-        return values[self.columns.index(name)] if values and name in self.columns else None
-
-    @property
-    def has_parents_title(self) -> bool:
-        own_titles = [self.value(name) for name in title_columns(tuple(self.columns))]
-        return bool(self.title) and not any(own_titles)
-
-    @property
-    def parents_title(self) -> str:
-        return self.title if self.has_parents_title else ""
-
-    @property
-    def label(self) -> str:
-        """The row's title, or its key if it has no title."""
-        if self.title:
-            return self.title
-        key_values = [self.value(name) for name in self.key]
-        return " ".join(value for value in key_values if value)
-
-    @property
-    def stays(self) -> bool:
-        """Whether it is an inserted row that stays beside those which come back."""
-        return self.action == "none" and self.old is None
-
-
-@dataclass(frozen=True)
 class SkippedRows:
     """A table's rows with conflicts. Each has its action, its reason and its whole values in UTF-8."""
 
@@ -205,14 +168,18 @@ class RepairReport:
     conflict in the tables that are `needed`. In the `doubted` ones, new rows may have taken old keys. The
     rows to delete in the `dependent` ones may belong to inserted rows that stay because of a conflict.
 
-    Only a preview has `groups`, `parts`, `nearby` and `sequence_statements`. A part has a table's deleted
-    rows, its inserted rows, or the updates of one column. Unlike groups, parts are listed even if
+    In the `partly_mergeable` columns of a table, keeping the later value keeps only the keys that clash.
+    `clearing` are those of the `referring` tables in which a delete only clears the reference. `audit_rows`
+    counts, by table, the inserted rows that log the mistake, whether they are kept or not.
+
+    Only a preview has `blockers`, `groups`, `parts`, `nearby` and `sequence_statements`. A part has a table's
+    deleted rows, its inserted rows, or the updates of one column. Unlike groups, parts are listed even if
     `Policy.groups` leaves them out.
 
     `outline` has the tables with parents first. Earlier releases recorded none. `risks` can have several of
     one name.
 
-    Only `samples`, `common_values`, `notes`, `nearby_values` and `skipped` contain row values.
+    Only `samples`, `blockers`, `common_values`, `notes`, `nearby_values` and `skipped` contain row values.
     """
 
     tables: list[TableReport]
@@ -240,6 +207,10 @@ class RepairReport:
     outline: list[TableOutline] = field(default_factory=list, compare=False)
     nearby_values: list[NearbyValues] = field(default_factory=list, repr=False)
     risks: list[FoundRisk] = field(default_factory=list)
+    partly_mergeable: dict[str, list[str]] = field(default_factory=dict)
+    clearing: list[str] = field(default_factory=list)
+    audit_rows: dict[str, int] = field(default_factory=dict)
+    blockers: list[Blocker] = field(default_factory=list, repr=False)
 
     @property
     def merged_risks(self) -> list[FoundRisk]:
@@ -304,10 +275,23 @@ class RepairReport:
         return replace(self, tables=tables, conflicts=conflicts, groups=groups)
 
     @property
+    def blocked_rows(self) -> int:
+        return sum(conflict.blocked for conflict in self.conflicts)
+
+    @property
+    def conflict_rows(self) -> int:
+        """The number of rows with a conflict, apart from the `blocked_rows` that only depend on those."""
+        return sum(conflict.rows for conflict in self.conflicts) - self.blocked_rows
+
+    @property
     def conflict_text(self) -> str:
         """The number of rows with conflicts, and their tables and reasons."""
-        total = pluralize(sum(conflict.rows for conflict in self.conflicts), "row")
-        return f"{total} with conflicts ({join_first(list(map(str, self.conflicts)), MAX_NAMES_SHOWN, '; ')})"
+        causes = [str(conflict) for conflict in self.conflicts if not conflict.is_blocked]
+        listed = join_first(causes, MAX_NAMES_SHOWN, "; ")
+        text = f"{pluralize(self.conflict_rows, 'row')} with conflicts ({listed})"
+        if self.blocked_rows:
+            text += f" and {pluralize(self.blocked_rows, 'dependent row')}"
+        return text
 
     @property
     def discard_options(self) -> str:
@@ -357,6 +341,14 @@ def short_title(text: str) -> str:
     return text if len(text) <= MAX_TITLE_CHARS else f"{text[:MAX_TITLE_CHARS]}…"
 
 
+def readable_title(text: str) -> str:
+    """Return a `short_title`. Of a JSON object, such as a name in several languages, take the first text."""
+    if member := FIRST_JSON_TEXT.match(text):
+        with suppress(ValueError):
+            text = json.loads(member[1])
+    return short_title(text.encode(errors="replace").decode())
+
+
 def _may_have(group: Group, conflict: Conflict) -> bool:
     if group.table != conflict.table or not group.conflicts:
         return False
@@ -376,6 +368,7 @@ def _count_groups(table: TableReport, groups: list[Group]) -> TableReport:
         deleted=reverted["inserted"],
         unchanged=sum(group.unchanged for group in groups),
         conflicts=sum(group.conflicts for group in groups),
+        merged=0,  # The groups do not count these.
     )
 
 

@@ -12,7 +12,8 @@ from dataclasses import replace
 from typing import TypeVar
 
 from jobs.repair.engine.model.conventions import holds_secret
-from jobs.repair.engine.model.report import Sample
+from jobs.repair.engine.model.samples import Sample
+from jobs.repair.engine.model.value_parts import ValuePart
 
 Text = TypeVar("Text", str, str | None)
 
@@ -68,7 +69,18 @@ class SecretMask:
             return [self.value(sample.table, name, value) for name, value in pairs]
 
         old, written, current = masked(sample.old), masked(sample.written), masked(sample.current)
-        return replace(sample, old=old, written=written, current=current, title=self.text(sample.title))
+        parts = [self._part(sample.table, part) for part in sample.parts]
+        title = self.text(sample.title)
+        return replace(sample, old=old, written=written, current=current, title=title, parts=parts)
+
+    def _part(self, table: str, part: ValuePart) -> ValuePart:
+        """Mask a part as a secret if its column or one of the keys that lead to it has such a name."""
+        column = next((key for key in part.path if holds_secret("", key)), part.column)
+        is_secret = holds_secret(table, part.column)
+        texts = []
+        for text in (part.old, part.written, part.current):
+            texts.append(self._placeholder(text) if text and is_secret else self.value(table, column, text))
+        return ValuePart(part.column, list(map(self.text, part.path)), *texts)
 
     def _mask_member(self, member: re.Match[str]) -> str:
         name, value = member.groups()

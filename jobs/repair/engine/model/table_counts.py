@@ -9,7 +9,10 @@ from pgbr.util.text import pluralize
 
 @dataclass(frozen=True)
 class TableReport:
-    """The rows that are changed in one table. `unchanged` counts those that already have their old state."""
+    """The rows that are changed in one table. `unchanged` counts those that already have their old state.
+
+    `merged` counts the `updated` rows in which a value keeps a later edit of another key or line.
+    """
 
     name: str
     inserted: int = 0
@@ -18,6 +21,7 @@ class TableReport:
     unchanged: int = 0
     conflicts: int = 0
     added_columns: list[str] = field(default_factory=list)
+    merged: int = 0
 
     def __str__(self) -> str:
         return self.describe(is_preview=False)
@@ -27,6 +31,8 @@ class TableReport:
         counts = {"inserted": self.inserted, "updated": self.updated, "deleted": self.deleted}
         parts = [f"{pluralize(count, 'row')} {would}{verb}" for verb, count in counts.items() if count]
         parts += [f"the column {name} {would}added" for name in self.added_columns]
+        if self.merged:
+            parts.append(f"{self.merged:,} merged with later edits")
         already = f" ({pluralize(self.unchanged, 'row')} already back)" if self.unchanged else ""
         return f"{self.name}: {', '.join(parts) or 'no changes'}{already}"
 

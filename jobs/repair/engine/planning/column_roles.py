@@ -11,7 +11,7 @@ from jobs.repair.engine.model.conventions import COUNT, Bookkeeping, bookkeeping
 from jobs.repair.engine.planning.selecting import numbers_of
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import LiveColumn
-from jobs.repair.engine.tables.column_types import INTEGER_BITS, is_number
+from jobs.repair.engine.tables.column_types import INTEGER_BITS, is_any_text, is_number
 from jobs.repair.engine.tables.links import Links
 from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session
@@ -26,13 +26,15 @@ MAX_ROWS = 1000  # of one column, to judge its values
 
 
 def find_roles(session: Session, tables: Sequence[Staged], links: Links) -> None:
-    """Set `times`, `bookkeeping` and `row_ids` of each table. Call this before any selection."""
+    """Set `times`, `bookkeeping`, `structured` and `row_ids` of each table, before any selection."""
     changed = []
     for staged in tables:
         changed += [(staged, column) for column in staged.stored if column.name in staged.changed]
     results = run_together(session, [_facts_query(staged, column) for staged, column in changed])
     for (staged, column), result in zip(changed, results, strict=True):
-        ((largest, rose_by_one),) = result.rows
+        ((largest, rose_by_one, is_structured),) = result.rows
+        if is_structured:
+            staged.structured.append(column.name)
         meaning = bookkeeping_of(column.name)
         if _holds_time(column, largest):
             staged.times.append(column.name)
@@ -49,9 +51,9 @@ def find_roles(session: Session, tables: Sequence[Staged], links: Links) -> None
 
 
 def _facts_query(staged: Staged, column: LiveColumn) -> str:
-    """Return a query for a column's largest value, and whether each change of a version added one."""
+    """Return a query for a column's largest value, whether a version rose by one, and `_is_structured`."""
     if not is_number(column.base_type):
-        return "SELECT NULL, NULL"
+        return f"SELECT NULL, NULL, {_is_structured(staged, column)}"
     name = quote_identifier(column.name)
     values = " UNION ALL ".join(
         f"(SELECT {name} FROM {table} LIMIT {MAX_ROWS})" for table in (staged.old, staged.new)
@@ -60,7 +62,20 @@ def _facts_query(staged: Staged, column: LiveColumn) -> str:
     if bookkeeping_of(column.name) is Bookkeeping.VERSION and column.base_type in INTEGER_BITS:
         rose_by_one = f"""(SELECT bool_and((n.{name}::numeric - o.{name} = 1) IS TRUE) FROM {staged.pairs}
             WHERE n.{name} IS DISTINCT FROM o.{name})"""
-    return f"SELECT max({name})::numeric, {rose_by_one} FROM ({values}) AS sample"
+    return f"SELECT max({name})::numeric, {rose_by_one}, false FROM ({values}) AS sample"
+
+
+def _is_structured(staged: Staged, column: LiveColumn) -> str:
+    """Return SQL for whether one of a column's values may be a JSON object, or has several lines."""
+    if not is_any_text(column.base_type):
+        return str(column.base_type in ("json", "jsonb"))
+    text = f'{quote_identifier(column.name)}::text COLLATE "C"'
+    tests = []
+    for table in (staged.old, staged.new):
+        tests.append(
+            f"EXISTS (SELECT FROM {table} WHERE ltrim({text}) LIKE '{{%' OR strpos({text}, chr(10)) > 0)"
+        )
+    return " OR ".join(tests)
 
 
 def _holds_time(column: LiveColumn, largest: Decimal | None) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from psycopg import sql
 
+from jobs.repair.engine.merging.rows import merge_histories
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.planning import counters, matching
 from jobs.repair.engine.staging.sets import LINKS, hashed_joins, link_changes
@@ -30,6 +31,8 @@ def combine_changes(session: Session, staged: Staged) -> None:
     """Leave one change for each row. Call this after the selections and `require_fit`."""
     with hashed_joins(session):
         link_changes(session, staged)
+    merge_histories(session, staged)
+    with hashed_joins(session):
         has_changes = _collect_changes(session, staged)
     if has_changes:
         table = staged.live.table

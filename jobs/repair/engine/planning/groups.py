@@ -11,7 +11,7 @@ import json
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-from jobs.repair.engine.model.report import CommonValue, Group
+from jobs.repair.engine.model.report import CommonValue, Group, short_title
 from jobs.repair.engine.planning.selecting import keep_nothing, keep_parts, numbers_of
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
@@ -132,7 +132,13 @@ def common_values(session: Session, staged: Staged, groups: list[Group]) -> Iter
             ) AS members, unnest(written) WITH ORDINALITY AS v(value, place)
             GROUP BY 1, 2 HAVING count(*) >= {min(2, group.rows)} ORDER BY count(*) DESC, 1, 2 LIMIT 1""")
         for place, value in found.fetchall():
-            yield CommonValue(group.id, group.columns[place - 1], decode_values([value])[0])
+            name = group.columns[place - 1]
+            (text,) = decode_values([value])
+            # The samples show the parts of a large value. The new form of a merged one is not the mistake's.
+            is_large = text is not None and short_title(text) != text
+            is_merged = bool(staged.merges.rows) and group.rows == 1
+            if name not in staged.structured or not (is_large or is_merged):
+                yield CommonValue(group.id, name, text)
 
 
 def _count_by_column(session: Session, staged: Staged, condition: str) -> dict[str, int]:

@@ -45,6 +45,13 @@ CHOICES = {
         "keep-bookkeeping", "Keep later bookkeeping values",
         "Later writes to columns such as updated_at and lock_version are kept, and are no conflict.",
         is_on=True),
+    "merge_values": Choice(
+        "merge-values", "Merge inside values",
+        "Later edits of a JSON value's other keys or a text's other lines are kept, and are no conflict.",
+        is_on=True),
+    "keep_audit_rows": Choice(
+        "keep-audit-rows", "Keep audit rows",
+        "The rows in which the application has logged the mistake are not deleted.", is_on=True),
     "allow_overlaps": Choice(
         "allow-overlaps", "Allow overlaps in trees",
         "The rows come back, and later numbers of a nested set are kept. The application must rebuild the "
@@ -82,7 +89,8 @@ class Policy:
     `keep_tables` are patterns of tables that are not changed, such as an audit log. `keep_columns` name
     columns as [TABLE.]COLUMN, in which a later write is kept and is no conflict. `keep_bookkeeping` adds
     those that `column_roles` finds, such as updated_at, and skips the conflicts that are `is_passing`.
-    `allow_overlaps` is explained in `trees`, and `allow_duplicates` turns the search for doubles off.
+    `merge_values` is explained in `jobs.repair.engine.merging`, `keep_audit_rows` in `audit_rows`, and
+    `allow_overlaps` in `trees`. `allow_duplicates` turns the search for doubles off.
     `adjust_columns` name counters, from whose current value the mistake's difference is taken back. `groups`
     are the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the
     same key are the same row even in a table that was emptied. `map_columns` are [TABLE.]OLD=NEW,
@@ -99,6 +107,8 @@ class Policy:
     skip_conflicts: bool = False
     trust_keys: bool = False
     keep_bookkeeping: bool = False
+    merge_values: bool = False
+    keep_audit_rows: bool = False
     allow_overlaps: bool = False
     allow_duplicates: bool = False
     keep_tables: tuple[str, ...] = ()

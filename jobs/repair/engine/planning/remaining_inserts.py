@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
+from jobs.repair.engine.model.report import MAX_SAMPLES
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.planning.likeness import MAX_ROWS, Likeness
 from jobs.repair.engine.staging.staged import Loader, Staged, number_list
 from jobs.repair.engine.staging.summary import decode_values, sample_values

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from psycopg import sql
 
 from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
+from jobs.repair.engine.model.conventions import holds_secret, title_columns
 from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.engine.staging.fit import Fit
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
@@ -19,6 +20,7 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+ADDRESS_TYPES = ("cidr", "inet", "macaddr")
 COPY_BYTES = 1 << 18
 NO_CONFLICT = 2**31 - 1
 # Equal values of these types are identical, unlike the numerics 1.0 and 1.00.
@@ -29,6 +31,19 @@ EXACT_TYPES = frozenset({
 
 # Loads one part of the table at an index of `Changes.tables` into a table, given with its column list.
 Loader = Callable[[int, Part, str], None]
+
+
+@dataclass
+class Merges:
+    """The findings of `merging.rows`. `rows` are the numbers of the updates that it has merged.
+
+    In the `partly` mergeable columns, some keys of a value clash, and others could be reverted.
+    `still_wrong` has, by column, the rows whose kept later value has the mistake.
+    """
+
+    rows: set[int] = field(default_factory=set)
+    partly: set[str] = field(default_factory=set)
+    still_wrong: dict[str, set[int]] = field(default_factory=dict)
 
 
 @dataclass
@@ -67,8 +82,10 @@ class Staged:
     `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
     `adjusted` the counters. `reused_key_conditions` are from `reissued_keys`, by the OID of each table.
     `linked_columns` are in the key or in a foreign key. Later writes to the `kept` columns are no conflict.
-    `column_roles` finds the changed columns that hold `times`, `bookkeeping` or `row_ids`. `parent_titles`
-    has SQL for the titles of the parents of a row p. These fields are set just before the planning:
+    `column_roles` finds the changed columns that hold `times`, `bookkeeping` or `row_ids`, and those that are
+    `structured` as JSON or as lines. If it `can_merge` those, `merging.rows` changes them in `old` and `new`.
+    `parent_titles` has SQL for the titles of the parents of a row p. These fields are set just before the
+    planning:
 
     - `named_references` are those from or to this table, if the parent's keys may have been reused.
     - `first_values` has SQL for the values that a later column has until it is edited, if those are known.
@@ -94,6 +111,9 @@ class Staged:
     times: list[str] = field(default_factory=list)
     bookkeeping: list[str] = field(default_factory=list)
     row_ids: list[str] = field(default_factory=list)
+    structured: list[str] = field(default_factory=list)
+    can_merge: bool = False
+    merges: Merges = field(default_factory=Merges)
     parent_titles: list[str] = field(default_factory=list)
     may_overlap: bool = False
     group_ids: dict[int, str] = field(default_factory=dict)
@@ -187,6 +207,18 @@ class Staged:
     @property
     def texts(self) -> list[str]:
         return [column.name for column in self.columns if column.is_text]
+
+    @property
+    def titles(self) -> list[str]:
+        """The columns by which people may know a row: a title by its name, a unique text, or an address."""
+        if named := title_columns(tuple(self.texts)):
+            return named
+        titles = []
+        for column in self.columns:
+            is_unique_text = column.is_text and column.name in self.live.other_keys
+            if (is_unique_text or column.base_type in ADDRESS_TYPES) and column.name in self.names:
+                titles.append(column.name)
+        return [name for name in titles if not holds_secret(self.live.table.name, name)]
 
     @property
     def later_columns(self) -> list[LiveColumn]:

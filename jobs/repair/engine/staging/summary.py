@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import islice, zip_longest
 from typing import Any
 
 from psycopg import sql
 
+from jobs.repair.engine.merging.parts import changed_parts
+from jobs.repair.engine.merging.versions import MAX_CHARS, Versions
 from jobs.repair.engine.model.changes import OtherChanges
 from jobs.repair.engine.model.conventions import title_columns
-from jobs.repair.engine.model.reasons import INTERLEAVED
+from jobs.repair.engine.model.reasons import INTERLEAVED, REUSED_KEY
 from jobs.repair.engine.model.report import (
     MAX_SAMPLES,
-    MAX_VALUE_CHARS,
     Conflict,
     RepairReport,
-    Sample,
     Unselected,
-    short_title,
+    readable_title,
 )
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.table_counts import TableReport
+from jobs.repair.engine.model.value_parts import MAX_VALUE_CHARS, ValuePart, shortened
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.target.tables.batches import run_together
@@ -32,6 +36,7 @@ from pgbr.util.text import quote_identifier
 
 COUNTED = ("insert", "update", "delete", "none", "conflict")
 HAS_CONFLICT = "pgbr_conflict IS NOT NULL"
+RANDOM_ID = re.compile(r"(?=.*[0-9])[A-Za-z0-9_-]{20,}")
 MAX_REASONS = 10  # of each table. Every combination of changed columns is a reason.
 
 
@@ -42,21 +47,26 @@ def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
         name = staged.live.name
         actions = Counter[str]()
         found = []
-        for action, reason, columns, count in result.rows:
+        for action, reason, columns, count, merged in result.rows:
+            if action == "update" and not reason:
+                actions["merged"] += merged
             actions["conflict" if reason else action] += count
             if reason:
                 found.append(Conflict(name, reason, count, columns or []))
         conflicts += _merge_reasons(found)
         inserted, updated, deleted, unchanged, skipped = (actions[action] for action in COUNTED)
         added = [column.name for column in staged.missing]
-        reports.append(TableReport(name, inserted, updated, deleted, unchanged, skipped, added))
+        reports.append(
+            TableReport(name, inserted, updated, deleted, unchanged, skipped, added, actions["merged"])
+        )
     return RepairReport(reports, conflicts)
 
 
 def _counting_query(staged: Staged) -> str:
+    merged = ",".join(map(str, staged.merges.rows))
     return f"""
         SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN {sql.quote(INTERLEAVED)} ELSE pgbr_conflict END,
-            pgbr_columns, count(*)
+            pgbr_columns, count(*), count(*) FILTER (WHERE p.pgbr_n = ANY ('{{{merged}}}'::bigint[]))
         FROM {staged.plan} p FULL JOIN {staged.interleaved} m ON m.pgbr_n = p.pgbr_n
         GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""
 
@@ -90,8 +100,7 @@ def sample_values(alias: str, names: Sequence[str], max_chars: int = MAX_VALUE_C
 
 
 def decode_values(values: Sequence[bytes | None]) -> list[str | None]:
-    texts = (None if value is None else decode_name(value) for value in values)
-    return [f"{text[:MAX_VALUE_CHARS]}…" if text and len(text) > MAX_VALUE_CHARS else text for text in texts]
+    return [None if value is None else shortened(decode_name(value)) for value in values]
 
 
 def sample_rows(session: Session, tables: Sequence[Staged]) -> list[list[Sample]]:
@@ -123,18 +132,20 @@ def _sample_query(staged: Staged, condition: str) -> str:
             CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
             (SELECT {sample_values("l", names)} FROM {staged.rows} l
                 WHERE {live.same_key("l", "x") if live.key else current}),
-            CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("n", names)} END, {_title(staged)}
+            CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("n", names)} END,
+            {_title_values(staged)}, {_whole_values(staged, current)}
         FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
         LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
         LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n"""
 
 
 def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
-    action, conflict, planned, old, differs, now, written, title = row
+    action, conflict, planned, old, differs, now, written, titles, whole = row
     wanted = planned if action == "insert" else old
     changed = []
     if old:
         changed = [name for name, differ in zip(staged.changed, differs, strict=True) if differ]
+    title_column, title = _title(staged, titles)
     return Sample(
         staged.live.name,
         action,
@@ -145,15 +156,55 @@ def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
         changed,
         conflict or "",
         written and decode_values(written),
-        short_title(decode_name(title or b"")),
+        title,
+        title_column,
+        list(_parts(staged, whole)) if old else [],
     )
 
 
-def _title(staged: Staged) -> str:
-    """Return SQL for the title of the row p, or else for that of one of its parents."""
-    own = qualified("p", title_columns(tuple(staged.texts)))
-    texts = [f"NULLIF({text}::text COLLATE \"C\", '')" for text in (*own, *staged.parent_titles)]
-    return name_bytes(f"left(COALESCE({', '.join([*texts, 'NULL'])}), {MAX_VALUE_CHARS})")
+def _title_values(staged: Staged) -> str:
+    """Return SQL for an array of the texts by which people may know the row p: its own, then its parents'."""
+    own = []
+    for name in map(quote_identifier, staged.titles):
+        # The plan has the live values of a row that only took the old one's key.
+        is_another_row = f"p.pgbr_conflict = {sql.quote(REUSED_KEY)} AND o.pgbr_n IS NOT NULL"
+        own.append(f"format('%s', CASE WHEN {is_another_row} THEN o.{name} ELSE p.{name} END)")
+    texts = [name_bytes(f"left({text}::text, {MAX_VALUE_CHARS})") for text in (*own, *staged.parent_titles)]
+    return f"ARRAY[{', '.join(texts)}]::bytea[]"
+
+
+def _title(staged: Staged, values: Sequence[bytes | None]) -> tuple[str, str]:
+    """Return the column of a row's title, which is "" for a parent's, and the title."""
+    named = title_columns(tuple(staged.texts))
+    for name, text in zip_longest(staged.titles, decode_values(values), fillvalue=""):
+        is_identifier = name and name not in named and RANDOM_ID.fullmatch(text or "")
+        if text and not is_identifier:
+            return name or "", readable_title(text)
+    return "", ""
+
+
+def _structured(staged: Staged) -> list[str]:
+    return [name for name in staged.structured if name in staged.changed]
+
+
+def _whole_values(staged: Staged, is_live_row: str) -> str:
+    """Return SQL for an array of the old, the new and the live value of each `_structured` column."""
+    if not _structured(staged):
+        return "NULL"
+    values = []
+    for name in _structured(staged):
+        values += [sample_values(alias, [name], MAX_CHARS) for alias in "onl"]
+    return f"(SELECT {' || '.join(values)} FROM {staged.rows} l WHERE {is_live_row} AND o.pgbr_n IS NOT NULL)"
+
+
+def _parts(staged: Staged, whole: Sequence[bytes | None] | None) -> Iterator[ValuePart]:
+    values = iter(whole or ())
+    for name in _structured(staged):
+        versions = [
+            decode_name(value) for value in islice(values, len(Versions._fields)) if value is not None
+        ]
+        if len(versions) == len(Versions._fields):
+            yield from changed_parts(name, Versions(*versions))
 
 
 def _differing(staged: Staged) -> str:

@@ -235,11 +235,15 @@ class Reference:
 
 @dataclass(frozen=True)
 class Description:
-    """A live table. `identity` is its primary key, or else a unique index on NOT NULL columns, or None."""
+    """A live table. `identity` is its primary key, or else a unique index on NOT NULL columns, or None.
+
+    `other_keys` are the single columns that also identify its rows.
+    """
 
     table: Table
     columns: list[LiveColumn]
     identity: UniqueIndex | None
+    other_keys: Sequence[str] = ()
 
     @property
     def name(self) -> str:
@@ -270,7 +274,9 @@ class Description:
 
 def describe(session: Session, table: Table) -> Description:
     columns = [LiveColumn(*row) for row in session.execute(COLUMNS, [table.oid])]
-    return Description(table, columns, next((one for one in unique_indexes(session, table) if one.key), None))
+    keys = [index for index in unique_indexes(session, table) if index.key]
+    other_keys = [index.key[0] for index in keys[1:] if len(index.key) == 1]
+    return Description(table, columns, keys[0] if keys else None, other_keys)
 
 
 def key_without_partitioning(session: Session, live: Description) -> list[str]:

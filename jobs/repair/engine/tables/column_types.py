@@ -24,6 +24,17 @@ def shorter_length(new_type: str, old_type: str) -> int:
     return int(now[1]) if before and now and not _holds(new_type, old_type) else 0
 
 
+def max_length(type_name: str) -> int:
+    """Return the limit of a text type, or 0 if it has none."""
+    found = STRING.fullmatch(_spelled(type_name))
+    return int(found[1] or 0) if found else 0
+
+
+def is_any_text(type_name: str) -> bool:
+    """Return whether a type is text or varchar, whose values, unlike those of char, are stored as given."""
+    return bool(STRING.fullmatch(_spelled(type_name)))
+
+
 def is_same_type(one: str, other: str) -> bool:
     return _spelled(one) == _spelled(other)
 

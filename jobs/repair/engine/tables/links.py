@@ -52,7 +52,7 @@ AND NOT c.relispartition AND {is_not_undo("c.relname")} AND {REFERS_BY_NAME}
 ORDER BY 1
 """
 TABLES = f"""
-SELECT c.oid, relnamespace, relname::text, (
+SELECT c.oid, (SELECT nspname::text FROM pg_namespace WHERE oid = relnamespace), relname::text, (
     SELECT {COLUMNS.format("conkey", "conrelid")} FROM pg_constraint k
     WHERE conrelid = c.oid AND contype IN ('p', 'u') ORDER BY contype, oid LIMIT 1
 ), ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND attname ~* '.id$')
@@ -81,10 +81,14 @@ class Key(NamedTuple):
 
 
 class Links(NamedTuple):
-    """`keys` identify each table's rows. `references` are pairs of a child's columns and a parent's."""
+    """`keys` identify each table's rows. `references` are pairs of a child's columns and a parent's.
+
+    `names` has each table's name with its schema.
+    """
 
     keys: dict[int, Key]
     references: list[tuple[Key, Key]]
+    names: dict[int, str]
 
     def among(self, oids: Container[int]) -> list[tuple[Key, Key]]:
         """Return the references that have both ends in these tables."""
@@ -142,16 +146,17 @@ def read_links(session: Session) -> Links:
     """There are none if a SQL_ASCII database has names that are not UTF-8, which must not stop a repair."""
     with suppress(errors.CharacterNotInRepertoire), session.transaction():
         return _read_links(session)
-    return Links({}, [])
+    return Links({}, [], {})
 
 
 def _read_links(session: Session) -> Links:
-    links = Links({}, declared_links(session))
+    links = Links({}, declared_links(session), {})
     declared = {child for child, _ in links.references}
     tables = session.execute(TABLES).fetchall()
-    by_stem: dict[int, dict[str, Key]] = defaultdict(dict)  # for each schema
+    by_stem: dict[str, dict[str, Key]] = defaultdict(dict)  # for each schema
     # Of "repository" and "repo_unit", repo_id means the one with fewer words.
     for oid, schema, name, key, _ in sorted(tables, key=lambda row: (row[2].count("_"), len(row[2]))):
+        links.names[oid] = f"{schema}.{name}"
         if not key:
             continue
         links.keys[oid] = Key(oid, tuple(key))

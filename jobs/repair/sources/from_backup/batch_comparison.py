@@ -12,7 +12,8 @@ import psycopg
 
 from jobs.repair.engine.keys.reused_keys import MAX_PAIRS_READ, doubts
 from jobs.repair.engine.model.changes import Part, rows_file
-from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
+from jobs.repair.engine.model.report import MAX_SAMPLES
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import as_text, column_list, qualified, same_text

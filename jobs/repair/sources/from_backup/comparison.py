@@ -18,7 +18,8 @@ import psycopg
 from jobs.repair.engine.keys.reissued_keys import digests, identifying_columns
 from jobs.repair.engine.keys.reused_keys import MAX_PAIRS_READ, can_be_reused
 from jobs.repair.engine.model.changes import Changes, ReissuedKeys, rows_file
-from jobs.repair.engine.model.report import MAX_SAMPLES, Sample
+from jobs.repair.engine.model.report import MAX_SAMPLES
+from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.catalog import column_list
 from jobs.repair.engine.tables.errors import without_values

@@ -73,6 +73,8 @@ def add_referring(
         is_cut = is_narrowed and oid == live.table.oid
         if clears and (is_cut or oid not in selected or not has_updates):
             found[CLEARED].append(name_pattern(schema, name))
+            if not (is_cut or plan.dump.lacks((schema, name))):
+                changes.clearing.append(name_pattern(schema, name))
         elif oid not in selected:
             add(MISSING_ROWS, schema, name)
         elif is_cut:
@@ -81,7 +83,7 @@ def add_referring(
         add(UNDECLARED, live.table.schema, name)
     for text, names in found.items():
         changes.warnings.append(text.format(table=live.name, names=join_names(names, MAX_TABLES_NAMED)))
-    offered = found[MISSING_ROWS]
+    offered = [*found[MISSING_ROWS], *changes.clearing]
     if not is_narrowed:  # A condition reaches another table only through a foreign key.
         offered += found[UNDECLARED]
-    changes.referring.extend(name for name in offered if name not in changes.referring)
+    changes.referring.extend(name for name in dict.fromkeys(offered) if name not in changes.referring)

@@ -34,6 +34,7 @@ from pgbr.storage.base import StoreError
 MAX_WAL_BYTES = 4 * 2**30
 MAX_ROWS = 200_000  # They take about 80 MB of the worker's memory.
 FINDINGS_FILE = "later.json"
+READ_ERRORS = (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError)
 
 RowId = tuple[int, int]  # a file, and the hash of a row's data
 
@@ -44,10 +45,11 @@ class LaterWal:
     def __init__(
         self, source: Transactions, keys: Sequence[str], changes: Changes, folder: Path, control: JobControl
     ) -> None:
-        self._source = source
+        self.source = source
+        self.changes = changes
         self._keys = keys
         self._folder = folder
-        self._control = control
+        self.control = control
         self._own = set(changes.xids)
         self._path = changes.folder / FINDINGS_FILE
         self._uncommitted: set[int] = set()
@@ -58,26 +60,26 @@ class LaterWal:
 
     def read(self, filenodes: Collection[int], keys: Sequence[TextKey]) -> LaterWrites:
         """Return what is known after reading the WAL, if that is possible. This is a `LaterReader`."""
-        files = {file_key(self._source.database_oid, filenode) for filenode in filenodes}
-        watched = {file_key(self._source.database_oid, key.filenode): key for key in keys}
-        major = self._source.server.major or 0
+        files = {file_key(self.source.database_oid, filenode) for filenode in filenodes}
+        watched = {file_key(self.source.database_oid, key.filenode): key for key in keys}
+        major = self.source.server.major or 0
         try:
-            with closing(self._batches()) as batches:
+            with closing(self.batches()) as batches:
                 self._follow(changes_in(batches, files.union(watched), self._folder, major), watched)
-        except (ServiceError, JobFailed, PgToolsError, StoreError, CannotDecrypt, DatabaseError):
-            self._control.check()
+        except READ_ERRORS:
+            self.control.check()
         findings = [sorted(numbers) for numbers in vars(self._found).values()]
         self._path.write_text(json.dumps(findings), encoding="ascii")
         self.has_findings = any(findings)
         return self._found
 
-    def _batches(self) -> Generator[Batch, None, None]:
+    def batches(self) -> Generator[Batch, None, None]:
         """Yield the WAL from a checkpoint before the transactions began, so that old rows can be read."""
-        server = self._source.server
-        first = self._source.ids[0]
+        server = self.source.server
+        first = self.source.ids[0]
         wait_until_stored(server, is_running=False)
-        route = plan_routes(server, [first], self._keys, self._control)["old"]
-        redo = find_start(route, first.commit_lsn, self._folder, self._control, first.xid)
+        route = plan_routes(server, [first], self._keys, self.control)["old"]
+        redo = find_start(route, first.commit_lsn, self._folder, self.control, first.xid)
         size = route.segment_bytes
         start = segment_start(redo, size)
         end = first.commit_lsn
@@ -85,14 +87,14 @@ class LaterWal:
             if run.timeline == first.timeline and run.start_lsn <= first.commit_lsn < run.end_lsn:
                 start = max(start, segment_start(run.start_lsn + size - 1, size))
                 end = min(run.end_lsn, first.commit_lsn + MAX_WAL_BYTES)
-        with closing(read_batches(server, first.timeline, start, end, self._keys, self._control)) as batches:
+        with closing(read_batches(server, first.timeline, start, end, self._keys, self.control)) as batches:
             for batch in batches:
                 yield batch
                 self._note_commits(batch)
 
     def _note_commits(self, batch: Batch) -> None:
-        first = self._source.ids[0]
-        major = self._source.server.major or 0
+        first = self.source.ids[0]
+        major = self.source.server.major or 0
         with parsing(batch):
             for lsn, start, length, xid, kind, _ in batch.records:
                 if kind in records.COMMITS and lsn > first.commit_lsn:
@@ -112,7 +114,7 @@ class LaterWal:
                     numbers[change.file, hash(data_of(change.new))] += [*known[:1], change.lsn]
             elif change.file in keys:
                 digest = _given_up(change, keys[change.file])
-                if digest and change.lsn > self._source.ids[0].commit_lsn:
+                if digest and change.lsn > self.source.ids[0].commit_lsn:
                     events.append((change.xid, [digest], self._found.given_up_keys))
                     self._uncommitted.add(change.xid)
             elif known:

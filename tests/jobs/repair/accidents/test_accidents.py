@@ -34,7 +34,6 @@ MISSES = {
     "ban-with-shared-totals": 3,
     "truncate-then-sign-ups": 94,
     "test-suite-on-production": 93,
-    "json-replaced-not-merged": 10,
     "lossy-type-change": 1000,
     "cleanup-with-an-unlogged-table": 329,
     "wrong-prices-copied-to-orders": 145,

@@ -218,6 +218,8 @@ def _choices(found: Json) -> list[str]:
         if len(reverted) > 1:  # Skipping such a row would leave its other columns wrong.
             for name in (reverted & changed_later) - COUNTERS:
                 choices.add(f"--keep-column={name.rpartition('.')[2]}")
+    for table, columns in found["partly_mergeable"].items():
+        choices.update(f"--keep-column={table}.{name}" for name in columns)
     for columns in found["edited_columns"].values():
         choices.update(f"--discard-edit={name}" for name in columns)
     return sorted(choices)
