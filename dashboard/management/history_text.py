@@ -19,8 +19,9 @@ from jobs.row_history.display import (
     describe_repeats,
     excerpt,
     fold_repeats,
+    summarize_gaps,
 )
-from jobs.row_history.result import Entry
+from jobs.row_history.result import Entry, Gap
 from jobs.row_history.stored import StoredHistory
 from jobs.times import format_time as format_exact_time
 from pgbr.invocation import command
@@ -45,7 +46,7 @@ def format_provisional(result: StoredHistory) -> Iterator[str]:
 def format_history(result: StoredHistory, *, unfolded: bool) -> Iterator[str]:
     """Yield the changes first, so that the lines about what is missing stay on the screen."""
     yield from _format_entries(result, unfolded=unfolded)
-    yield from format_coverage(result)
+    yield from format_coverage(result, unfolded=unfolded)
     ids = result.revertible
     if len(ids) == 1:
         yield f"To preview a revert of the whole transaction, run `{_preview_command(result, ids[0])}`."
@@ -61,7 +62,7 @@ def format_history(result: StoredHistory, *, unfolded: bool) -> Iterator[str]:
         )
 
 
-def format_coverage(result: StoredHistory) -> Iterator[str]:
+def format_coverage(result: StoredHistory, *, unfolded: bool = True) -> Iterator[str]:
     """Yield the lines that say which period was read, and what is missing from it."""
     history = result.history
     period = f"from {format_time(history.since)} to {format_time(history.until)}"
@@ -77,17 +78,25 @@ def format_coverage(result: StoredHistory) -> Iterator[str]:
         else:
             yield "A value must match exactly. Without `--where`, the changes to all rows are listed."
         yield "Other times were not read. An earlier `--since` can reach the start of the recovery window."
-    if history.gaps:
+    yield from _format_gaps(history.gaps, unfolded=unfolded)
+    for note in history.notes:
+        yield f"note: {printable(note)}"
+
+
+def _format_gaps(gaps: list[Gap], *, unfolded: bool) -> Iterator[str]:
+    summary = summarize_gaps(gaps)
+    if summary and not unfolded:
+        yield f"This history is incomplete for {summary}. `--verbosity 2` lists what is missing."
+        return
+    if gaps:
         yield "This history is incomplete:"
-    for gap in history.gaps:
+    for gap in gaps:
         when = " to ".join(dict.fromkeys(map(format_exact_time, (gap.start, gap.end))))
         if gap.transaction:
             when += f", transaction {gap.transaction}"
         if gap.point:
             when += f", recovery point {gap.point}"
         yield f"  {when}: {printable(str(gap))}"
-    for note in history.notes:
-        yield f"note: {printable(note)}"
 
 
 def format_recovery(database: Database, point_id: str, user: User) -> Iterator[str]:

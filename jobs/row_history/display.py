@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from os.path import commonprefix
 
 from jobs.pitr.transactions.summary import VERBS
 from jobs.repair.engine.model.secret_values import SecretMask
-from jobs.row_history.result import Entry, History, RowChange
+from jobs.row_history.result import Entry, Gap, History, RowChange
 from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_CHARS, CONTEXT_CHARS = 120, 20
 MIN_REPEATS = 3  # Two may be a mistake and an attempt to correct it.
+MAX_UNFOLDED_GAPS = 2
 
 
 @dataclass(frozen=True)
@@ -129,6 +131,18 @@ def describe_repeats(line: list[Entry]) -> str:
         rows.add((change.table, *change.key.items()))
     what = f"updated {format_names(columns)} of" if columns else "saved, without a change,"
     return f"{pluralize(len(line), 'transaction')} {what} the same {'row' if len(rows) == 1 else 'rows'}"
+
+
+def summarize_gaps(gaps: list[Gap]) -> str:
+    """Return a phrase such as "1 period and 13 tables" for gaps that are too many to list, or else ""."""
+    if len(gaps) <= MAX_UNFOLDED_GAPS:
+        return ""
+    parts = []
+    if periods := [gap for gap in gaps if not gap.tables]:  # These can concern any table.
+        parts.append(pluralize(len(periods), "period"))
+    if tables := set(chain.from_iterable(gap.tables for gap in gaps)):
+        parts.append(pluralize(len(tables), "table"))
+    return join_names(parts)
 
 
 def describe_counts(entry: Entry) -> str:

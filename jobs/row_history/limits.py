@@ -35,8 +35,8 @@ TOO_MANY_ROWS = (
 )
 DROPPED = "The table was dropped, so its rows were not searched."
 NOT_SEARCHED = (
-    "The search does not find values that are not stored as text, such as numbers, dates and UUIDs. Nor does "
-    "it see a long value, of about 2 kB or more, that an update left as it was."
+    "The search does not find numbers, dates, or a part of a UUID or network address, unless they are stored "
+    "as text. Nor does it see a long value, of about 2 kB or more, that an update left as it was."
 )
 SOME_INSERTED = (
     "Not all inserted rows with this text may be listed. To list them, search with `--only inserted`."

@@ -352,6 +352,9 @@ class Collector:
         """Add the values that may contain the text, and return whether all could be read."""
         is_read = True
         for row in change.rows:
+            if text.identifier and (column := text.identifier.column_in(row)):
+                change.match = column, text.identifier.printed
+                return True
             for name, codec in row.layout.variable_fields:
                 value = row.value(name)
                 if isinstance(value, Pointer):

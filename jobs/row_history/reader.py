@@ -32,7 +32,7 @@ from jobs.repair.decoding.catalog import (
     find_table,
     read_catalog,
     read_table,
-    tables_with_text,
+    tables_to_search,
 )
 from jobs.repair.decoding.decoder import Decoder
 from jobs.repair.decoding.server import connect_with_libraries, recovered_catalogs
@@ -40,6 +40,7 @@ from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.conditions import Remarks, check_conditions
 from jobs.row_history import limits
 from jobs.row_history.following import Follower
+from jobs.row_history.identifiers import read_identifier
 from jobs.row_history.matches import MAX_INSERTED_APART, MAX_TRANSACTIONS, Collector
 from jobs.row_history.matching import RowTest, Spelling, with_column_names
 from jobs.row_history.period import Period, Stretch, plan_period
@@ -48,7 +49,7 @@ from jobs.row_history.provisional import provisional_start
 from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Gap, History
 from jobs.row_history.scan import Scan
-from jobs.row_history.text_search import TextTest
+from jobs.row_history.text_search import IdentifierTest, TextTest
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
@@ -194,7 +195,9 @@ def _read_named_table(server: PitrServer, session: Session, catalog: Catalog, qu
 
 def _add_all_tables(session: Session, live: _Live) -> None:
     unlogged = []
-    for oid in tables_with_text(session, live.catalog):
+    identifier = read_identifier(live.query.search)
+    fixed_length = len(identifier.stored) if identifier and identifier.fixed_type else None
+    for oid in tables_to_search(session, live.catalog, fixed_length):
         table = read_table(session, live.catalog, oid)
         if table.relations[oid].is_logged:
             live.tables.append(table)
@@ -311,6 +314,8 @@ class _Reader:
         if not query.search:
             return None
         encoding = self.live.catalog.settings["server_encoding"]
+        if identifier := read_identifier(query.search):
+            return IdentifierTest(identifier, encoding)
         return TextTest(query.search, encoding, match_underscores=query.match_underscores)
 
     def _collector(self, decoder: Decoder, text: TextTest | None) -> Collector:

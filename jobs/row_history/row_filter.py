@@ -71,8 +71,12 @@ class RowFilter:
         """Test the rows after all, once they are split. A value that an update kept is tested once."""
         counts = self._plain_counts[layout]
         rows = [row for row in (old, new) if row]
-        if any(len(row.datums) not in counts for row in rows):
-            return False
+        identifier = self._text.identifier
+        for row in rows:
+            if len(row.datums) not in counts:
+                return False
+            if identifier and identifier.stored in row.datums:
+                return False
         for name, codec in layout.variable_fields:
             place = layout.fields[name].place
             datums = [row.datums[place] if place < len(row.datums) else None for row in rows]
@@ -115,4 +119,8 @@ class RowFilter:
                 isinstance(default, bytes) and self._text.may_be_in(codec, default)
             ):
                 fewest = max(fewest, place + 1)
+        if identifier := self._text.identifier:
+            for place, _, default in layout.fields.values():
+                if default == identifier.stored:
+                    fewest = max(fewest, place + 1)
         return set(range(fewest, len(layout.shapes) + 1))

@@ -2,6 +2,7 @@
 
 Texts, JSON and arrays of text have their characters in their stored bytes, which rules out most values
 quickly. The temporary server prints the others, and the compressed ones, and its text decides.
+A UUID or a network address is also looked for as the bytes that its own type stores.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Iterable
 
 from jobs.repair.decoding.decoder import Codec
 from jobs.row_history.display import excerpt
+from jobs.row_history.identifiers import Identifier
 from pgbr.postgres.dumpfiles.archive.entry import PYTHON_CODECS
 from pgbr.postgres.wal.rows import content_of, is_compressed, plain_size
 
@@ -43,6 +45,8 @@ def fold(text: str) -> str:
 
 class TextTest:
     """`encoding` is PostgreSQL's name for that of the database. `match_underscores` is as in a query."""
+
+    identifier: Identifier | None = None
 
     def __init__(self, text: str, encoding: str, *, match_underscores: bool = False) -> None:
         text = fold(text)
@@ -100,6 +104,23 @@ class TextTest:
         """Return where the folded form of a text has the searched one, or -1."""
         found = self._pattern.search(fold(text))
         return found.start() if found else -1
+
+
+class IdentifierTest(TextTest):
+    """Finds an identifier's stored bytes as well as its spellings."""
+
+    identifier: Identifier
+
+    def __init__(self, identifier: Identifier, encoding: str) -> None:
+        super().__init__(identifier.word, encoding)
+        self.identifier = identifier
+        self._pattern = re.compile(identifier.pattern)
+
+    def may_be_in_row(self, row: bytes) -> bool:
+        return self.identifier.stored in row or super().may_be_in_row(row)
+
+    def may_be_in(self, codec: Codec | None, datum: bytes) -> bool:
+        return self.identifier.stored in datum or super().may_be_in(codec, datum)
 
 
 def _around(text: str, position: int) -> str:

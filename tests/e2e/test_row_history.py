@@ -12,7 +12,7 @@ from tests.e2e.walking import LOOKS, log_in
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.recovering import complete_queued
 from tests.jobs.row_history.reading import history_of
-from tests.jobs.row_history.recorded import mark_caught_up, recorded_history, update
+from tests.jobs.row_history.recorded import mark_caught_up, recorded_history, truncations, update
 from tests.jobs.row_history.test_provisional import USERS, paused_search, two_mistakes
 from tests.servers import APP
 
@@ -117,6 +117,20 @@ def test_thousands_are_selected_without_one_and_with_a_truncation(open_page, sho
     # These transactions are in no WAL, so the repair's form comes back with them.
     received = page.locator(".repair-form [name=transaction]").input_value().split(",")
     assert set(received) == {each.transaction for each in (gap, *entries[1:])}
+
+
+def test_the_gaps_of_many_tables_leave_the_results_on_the_screen(open_page, shop):
+    entry = update(1, {"plan": "pro"}, {"plan": "free"})
+    entry.changes[0].key["id"] = entry.changes[0].labels["id"] = key = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
+    row = recorded_history(shop.server, shop.database, shop.user, [entry], truncations(13), search=key)
+    page = open_page(*LOOKS[0])
+    log_in(page)
+    page.goto(row.kind.url(row.id))
+    expect(page.get_by_text("public.table_12")).to_be_hidden()
+    expect(page.locator("mark")).to_be_in_viewport()
+    inspect(page, "history-gaps")
+    page.get_by_text("This history is incomplete for 13 tables").click()
+    expect(page.get_by_text("public.table_12")).to_be_visible()
 
 
 @pytest.mark.parametrize("updates", [1, 30])

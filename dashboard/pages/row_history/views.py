@@ -29,6 +29,7 @@ from jobs.row_history.display import (
     excerpt,
     fold_repeats,
     shown_changes,
+    summarize_gaps,
 )
 from jobs.row_history.enqueue import check_order, enqueue_history
 from jobs.row_history.limits import DroppedTable
@@ -128,6 +129,7 @@ def _timeline_context(result: StoredHistory, page_number: str | None) -> dict[st
         "result": result,
         "history": history,
         "has_provisional": result.is_provisional,
+        "gap_summary": summarize_gaps(history.gaps),
         "page": page,
         "lines": [_line_context(line, is_search=is_search) for line in lines],
         "inserted": [_entry_context(entry, is_search=True) for entry in inserted],
@@ -155,7 +157,7 @@ def _line_context(line: list[Entry], *, is_search: bool) -> dict[str, Any]:
 def _entry_context(entry: Entry, *, is_search: bool) -> dict[str, Any]:
     rows = []
     for change in shown_changes(entry, is_search=is_search)[:MAX_SHOWN_ROWS]:
-        key = [(name, excerpt(value)) for name, value in change.key.items()]
+        key = [(name, excerpt(value), name in change.labels) for name, value in change.key.items()]
         labels = [(name, text) for name, text in change.labels.items() if name not in change.key]
         rows.append(vars(change) | {"key": key, "labels": labels, "columns": changed_values(change)})
     unlisted = sum(entry.counts.values()) - len(rows)

@@ -26,10 +26,10 @@ SELECT c.oid, {name_bytes("nspname")}, {name_bytes("relname")}
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
 """
-# The tables, apart from partitions and children, that have or had a column of variable length.
-WITH_TEXT = """
+# The tables, apart from partitions and children, that have or had a column of variable or the given length.
+SEARCHABLE = """
 SELECT DISTINCT attrelid FROM pg_attribute
-WHERE attlen < 0 AND attrelid NOT IN (SELECT inhrelid FROM pg_inherits)
+WHERE (attlen < 0 OR attlen = %s) AND attnum > 0 AND attrelid NOT IN (SELECT inhrelid FROM pg_inherits)
 """
 RELATIONS = """
 WITH RECURSIVE tree (oid, attached_by) AS (
@@ -201,9 +201,9 @@ def find_table(catalog: Catalog, text: str) -> int:
     return catalog.tables[found[0]]
 
 
-def tables_with_text(session: Session, catalog: Catalog) -> list[int]:
-    """Return the OIDs of the user's tables in which a row can have a text."""
-    found = {oid for (oid,) in session.execute(WITH_TEXT)}
+def tables_to_search(session: Session, catalog: Catalog, fixed_length: int | None) -> list[int]:
+    """Return the OIDs of the user's tables in which a row can have a text, or a value of `fixed_length`."""
+    found = {oid for (oid,) in session.execute(SEARCHABLE, [fixed_length])}
     return [oid for name, oid in catalog.tables.items() if oid in found and not is_undo_table(*name)]
 
 

@@ -7,13 +7,19 @@ from django.utils import timezone
 from jobs.models import QueuedJob, RestoreJob
 from jobs.requests.row_history import read_query
 from jobs.row_history.enqueue import HistoryOrder, enqueue_history
-from jobs.row_history.result import Entry, History, RowChange
+from jobs.row_history.result import Entry, Gap, History, RowChange
 from jobs.row_history.stored import put_history
 
 
 def update(number, old, new, **values):
     change = RowChange("updated", {"id": str(number)}, old, new, sorted(old.keys() ^ new.keys()))
     return Entry(f"1-{number:X}-{number + 2}", timezone.now(), {"updated": 1}, [change], **values)
+
+
+def truncations(count):
+    """Return a gap for each of `count` tables."""
+    now, reason = timezone.now(), "The table was truncated."
+    return [Gap(now, now, reason, tables=(f"public.table_{number}",)) for number in range(count)]
 
 
 def recorded_history(server, database, user, entries=(), gaps=(), **query):

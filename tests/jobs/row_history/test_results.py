@@ -18,12 +18,13 @@ from jobs.pitr.recovery.processor import RecoveryProcessor
 from jobs.queue.claim import claim
 from jobs.repair.checks.permissions import require_rights
 from jobs.requests.row_history import read_query
+from jobs.row_history.result import Gap
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from tests.dashboard.api.conftest import client_for, refusal
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recorded import recorded_server
-from tests.jobs.row_history.recorded import recorded_history, update
+from tests.jobs.row_history.recorded import recorded_history, truncations, update
 
 SECRET = "tangerine"
 
@@ -58,6 +59,22 @@ def test_values_are_unambiguous_and_harmless(record, call, client):
         assert "xbeforey" in text
         assert "xaftery" in text
         assert "x" * 200 not in text
+
+
+def test_many_gaps_share_a_line_of_the_command_but_not_of_the_json(record, call):
+    job = str(record(gaps=truncations(13), search="a").id)
+    out = call("wait_job", job).out
+    assert "This history is incomplete for 13 tables." in out
+    assert "truncated" not in out
+    assert call("wait_job", job, "--verbosity", "2").out.count("truncated") == 13
+    (result,) = call("wait_job", job, "--json").objects
+    assert len(result["history"]["gaps"]) == 13
+
+
+def test_the_folded_line_does_not_hide_a_gap_in_all_tables(record, call):
+    everywhere = Gap(timezone.now(), timezone.now(), "The WAL is missing.")
+    row = record(gaps=[everywhere, *truncations(13)], search="a")
+    assert "incomplete for 1 period and 13 tables." in call("wait_job", str(row.id)).out
 
 
 def test_pages_of_the_api_have_each_transaction_once_and_its_values_unchanged(record, superuser):
