@@ -15,9 +15,9 @@ Transactions, a period, a backup, a time and a stored preview all supply their r
 5. It saves the changed rows' two forms, and writes the table restore's journal in version 2. Undo runs the
    same steps on those rows.
 
-Step 1 is in `staging`, steps 2 and 3 in `planning` and `keys`, and the rest in `writing`. `evidence` looks
-beyond the changes before the lock, and `explaining` adds the risks and warnings. `tables` describes the live
-tables, and `model` has the changes and the report.
+Step 1 is in `staging`, steps 2 and 3 in `merging`, `planning` and `keys`, and the rest in `writing`.
+`evidence` looks beyond the changes before the lock, and `explaining` adds the risks and warnings. `tables`
+describes the live tables, and `model` has the changes and the report.
 
 Under the lock, each step sends its statements for all tables together, so that a distant server does not
 multiply the writers' wait by the number of tables.

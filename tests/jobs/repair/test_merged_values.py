@@ -263,7 +263,7 @@ def shared_lines(ours, theirs):
     """Return the matches that all longest common subsequences have, by trying every one."""
     for size in range(min(len(ours), len(theirs)), -1, -1):
         alignments = []
-        for ones, others in product(*(combinations(range(len(text)), size) for text in (ours, theirs))):
+        for ones, others in product(*(combinations(range(len(side)), size) for side in (ours, theirs))):
             if [ours[one] for one in ones] == [theirs[other] for other in others]:
                 alignments.append(set(zip(ones, others, strict=True)))
         if alignments:

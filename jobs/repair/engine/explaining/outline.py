@@ -121,19 +121,13 @@ def borrow_titles(session: Session, tables: Sequence[Staged], links: Links) -> N
     for child, parent in sorted(references, key=lambda pair: (pair[1].table not in by_oid, pair[0].columns)):
         staged = by_oid[child.table]
         table = parents.get(parent.table)
-        if _may_be_another_row(staged, parent, by_oid):
-            continue
+        if parent.table in by_oid and by_oid[parent.table].distrusts_keys:
+            continue  # The live parent may only have taken the key of the row's own.
         # Of an order's customer and its approver, pgbr cannot tell whom people know it by.
         if table and ways[child.table, parent.table] == 1:
             query = _title_query(staged, child, table, parent)
             if query and is_free(table.source):
                 staged.parent_titles.append(query)
-
-
-def _may_be_another_row(child: Staged, parent: Key, by_oid: Mapping[int, Staged]) -> bool:
-    """Return whether the live parent may only have taken the key of the child's own."""
-    is_emptied = parent.table in by_oid and by_oid[parent.table].has_doubted_keys
-    return is_emptied or parent.table in child.reused_key_conditions
 
 
 def _title_query(staged: Staged, child: Key, table: LinkedTable, parent: Key) -> str:
@@ -148,4 +142,6 @@ def _title_query(staged: Staged, child: Key, table: LinkedTable, parent: Key) ->
     (referring,) = qualified("p", child.columns)
     (key,) = qualified("x", parent.columns)
     title = ", ".join(f"NULLIF({text}::text COLLATE \"C\", '')" for text in titles)
-    return f"(SELECT COALESCE({title}) FROM {table.source} x WHERE {key} = {referring} LIMIT 1)"
+    is_another_row = staged.reused_key_conditions.get(parent.table, "false")
+    return f"""(SELECT COALESCE({title}) FROM {table.source} x
+        WHERE {key} = {referring} AND ({is_another_row}) IS NOT TRUE LIMIT 1)"""
