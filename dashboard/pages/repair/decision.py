@@ -220,7 +220,9 @@ class Decision:
         box = replace(self._remedy_box(MERGING, ON), help="")
         rows = sum(table.merged for table in self._report.tables)
         if rows:
-            return replace(box, label=f"Keep the later edits inside the values of {pluralize(rows, 'row')}")
+            return replace(
+                box, label=f"Keep later edits of other keys and lines, in {pluralize(rows, 'row')}"
+            )
         return replace(box, label="") if box.is_shown or not self._report.conflicts else box
 
     def _audit_box(self) -> Box:
@@ -230,9 +232,7 @@ class Decision:
         label = ""
         if rows:
             tables = join_names([short_name(table) for table in rows])
-            label = (
-                f"Also delete the {pluralize(sum(rows.values()), 'row')} of {tables} with the mistake's log"
-            )
+            label = f"Also delete {pluralize(sum(rows.values()), 'audit row')} of the mistake from {tables}"
         return Box(DELETE_AUDIT, ON, label, not keeping.is_ticked, not keeping.is_shown)
 
     def default_boxes(self) -> list[Box]:

@@ -134,10 +134,9 @@ def common_values(session: Session, staged: Staged, groups: list[Group]) -> Iter
         for place, value in found.fetchall():
             name = group.columns[place - 1]
             (text,) = decode_values([value])
-            # The samples show the parts of a large value. The new form of a merged one is not the mistake's.
-            is_large = text is not None and short_title(text) != text
-            is_merged = bool(staged.merges.rows) and group.rows == 1
-            if name not in staged.structured or not (is_large or is_merged):
+            # The samples show the changed parts of such a value.
+            is_brief = group.rows > 1 and short_title(text or "") == (text or "")
+            if is_brief or name not in staged.structured:
                 yield CommonValue(group.id, name, text)
 
 

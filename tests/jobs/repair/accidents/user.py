@@ -171,6 +171,7 @@ class CloneUser(User):
                 choices += ["--group", group["id"]]
         for counter in COUNTERS.intersection(found["counters"]):
             choices += ["--adjust-column", counter]
+        choices += _keeping_keys(found)
         if found["conflicts"]:
             choices.append("--skip-conflicts")
         self._apply(preview, choices)
@@ -218,11 +219,18 @@ def _choices(found: Json) -> list[str]:
         if len(reverted) > 1:  # Skipping such a row would leave its other columns wrong.
             for name in (reverted & changed_later) - COUNTERS:
                 choices.add(f"--keep-column={name.rpartition('.')[2]}")
-    for table, columns in found["partly_mergeable"].items():
-        choices.update(f"--keep-column={table}.{name}" for name in columns)
+    choices.update(_keeping_keys(found))
     for columns in found["edited_columns"].values():
         choices.update(f"--discard-edit={name}" for name in columns)
     return sorted(choices)
+
+
+def _keeping_keys(found: Json) -> list[str]:
+    """Return the options that a preview advises for JSON values in which only some keys conflict."""
+    options = []
+    for table, columns in found["partly_mergeable"].items():
+        options += [f"--keep-column={table}.{name}" for name in columns]
+    return options
 
 
 def _columns(rows: Json) -> set[str]:
