@@ -53,6 +53,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/jobs/restore/<uuid:database_id>/clones/", guarded(clones_page), name="restore-clones"),
     path("admin/jobs/repair/", guarded(repair.preview_page), name="repair-new"),
     path("admin/jobs/repair/<uuid:job_id>/apply/", guarded(repair.apply_page), name="repair-apply"),
+    path("admin/jobs/repair/<uuid:job_id>/rows/", guarded(repair.rows_page), name="repair-rows"),
     path("admin/jobs/repair/<uuid:job_id>/skipped/", guarded(repair.skipped_rows), name="repair-skipped"),
     path("admin/jobs/row-history/", guarded(row_history.start_page), name="history-new"),
     path("admin/manual/<path:name>", guarded(manual.manual_page), name="manual"),

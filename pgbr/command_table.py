@@ -205,6 +205,7 @@ PITR = (
 JOB = (
     Entry("job list", "list_jobs", "List the most recent jobs", "shop --status failed"),
     Entry("job wait", "wait_job", "Wait for a job and print its result", "5f3c1a2e"),
+    Entry("job rows", "list_preview_rows", "List and search the rows of a preview", "5f3c1a2e --search ada"),
     Entry("job skipped-rows", "download_skipped_rows", "Save the rows that a repair skipped", "5f3c1a2e"),
     Entry("job cancel", "cancel_job", "Cancel a queued or running job", "5f3c1a2e"),
     Entry("job rerun", "rerun_job", "Run a job again", "5f3c1a2e", waits=True),

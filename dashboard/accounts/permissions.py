@@ -115,7 +115,7 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("jobs_migrationjob", ADMINISTER, "drop", "forget", "delete", "delete_many"),
     **_model_rules("jobs_restorejob", ADMINISTER, "drop_copy", "switch_over"),
     **_model_rules("jobs_migrationjob", ADMINISTER, "drop_copy", "switch_over"),
-    **dict.fromkeys(("repair-new", "repair-apply", "repair-skipped"), OPERATE),
+    **dict.fromkeys(("repair-new", "repair-apply", "repair-rows", "repair-skipped"), OPERATE),
     # Uploads
     **_model_rules("jobs_upload", VIEW, *READ_VIEWS),
     **_model_rules("jobs_upload", OPERATE, "add", "keep", "restore", "contents", "delete", "delete_many"),
@@ -168,7 +168,7 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("POST", Role.OPERATOR, "pin-backup", "unpin-backup", "start-drill"),
     **_api_rules("POST", Role.OPERATOR, "check-restore", "start-restore"),
     **_api_rules("POST", Role.OPERATOR, "check-migration", "start-migration"),
-    **_api_rules("POST", Role.OPERATOR, "start-repair", "apply-repair"),
+    **_api_rules("POST", Role.OPERATOR, "start-repair", "apply-repair", "list-repair-rows"),
     **_api_rules("GET", Role.OPERATOR, "get-repair-samples", "get-repair-skipped-rows"),
     **_api_rules("POST", Role.ADMIN, "start-clone-repair"),
     **_api_rules("GET", Role.OPERATOR, "get-clone-repair"),

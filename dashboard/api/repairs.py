@@ -21,13 +21,15 @@ from jobs.errors import InvalidValue
 from jobs.models import BackupJob, PitrServer
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server
-from jobs.repair.checks.permissions import download_skipped, find_repair, view_rows
+from jobs.repair.checks.permissions import download_skipped, find_repair, view_row_list, view_rows
+from jobs.repair.engine.model.row_list import MAX_LISTED_ROWS
 from jobs.repair.orders.order import REPAIR_FIELDS
 from jobs.requests import repair
 from jobs.requests.approval import check_order
 from jobs.requests.build import MAX_KEY_CHARS
 from jobs.requests.repair_source import Lookups, NamedSource, build_repair
 from pgbr.crypto.age import parse_private_keys
+from pgbr.postgres.options import MAX_TEXT_CHARS
 
 router = Router(tags=["Repairs"])
 
@@ -138,6 +140,37 @@ class Samples(BaseModel):
     samples_expire_at: Time
 
 
+class RowQuery(RequestBody):
+    search: str = Field(
+        "",
+        max_length=MAX_TEXT_CHARS,
+        description="A text in any letter case. It finds no secrets.",
+        json_schema_extra=WRITE_ONLY,
+    )
+    offset: int = Field(0, ge=0)
+    limit: int = Field(100, ge=1, le=MAX_LISTED_ROWS)
+
+
+class PreviewRow(BaseModel):
+    """What the mistake, or one transaction of a set, did to a row."""
+
+    id: str = Field(description="A value for `leave_out`. Its part before the dash is the table's ID.")
+    table: str
+    kind: Literal["deleted", "updated", "inserted"]
+    key: list[str] = Field(description="The columns that identify the row.")
+    values: dict[str, str | None] = Field(description="The old values, or those of an inserted row.")
+    written: dict[str, str | None] = Field(description="The values that an update changed them to.")
+    title: str
+    transaction: str = Field(description="In a set, the transaction that made the change.")
+    is_left_out: bool
+
+
+class PreviewRows(BaseModel):
+    rows: list[PreviewRow]
+    total: int = Field(description="The number of listed rows that match.")
+    unlisted: int = Field(description="The rows beyond the list's limit, which are not searched.")
+
+
 @router.post("/repairs", response={202: Job}, url_name="start-repair")
 def start_repair(request: HttpRequest, body: RepairRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a repair or its preview. The counts will be in `repair.result`."""
@@ -164,6 +197,16 @@ def get_samples(request: HttpRequest, id: UUID) -> JsonResponse:
     user = caller(request)
     values = view_rows(find_repair(user, id), by=user)
     return JsonResponse(values.as_dict(), headers={"Cache-Control": "no-store"})
+
+
+@router.post("/repairs/{id}/rows", response=PreviewRows, url_name="list-repair-rows")
+def list_rows(request: HttpRequest, id: UUID, body: RowQuery) -> JsonResponse:
+    """List a preview's rows. Each view is audited. It is a POST, so that no log has the search in a URL."""
+    user = caller(request)
+    listed, found = view_row_list(find_repair(user, id), body.search, by=user)
+    rows = [vars(row) for row in found[body.offset : body.offset + body.limit]]
+    page = {"rows": rows, "total": len(found), "unlisted": listed.unlisted}
+    return JsonResponse(page, headers={"Cache-Control": "no-store"})
 
 
 @router.get("/repairs/{id}/skipped-rows", url_name="get-repair-skipped-rows", openapi_extra=CSV_RESPONSE)

@@ -204,6 +204,8 @@ class JobRepair(RepairSelection):
     adjust_columns: list[str] = []
     map_columns: list[str] = []
     groups: list[str] = []
+    leave_out: list[str] = Field([], description="The IDs of what is not reverted, including transactions.")
+    edited_id: Id | None = Field(None, description="The preview of which this one changes the selection.")
     preview_id: Id | None = Field(description="The preview whose rows the job uses.")
     result: RepairCounts | None
     stopped_by_conflicts: bool = Field(description="The repair failed, and `result` was not applied.")

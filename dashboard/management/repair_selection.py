@@ -27,7 +27,7 @@ def add_repair_options(parser: CommandParser, names: Iterable[str]) -> None:
             }
         elif choice.values:
             settings |= {"action": CommaSeparated, "choices": choice.values, "metavar": None}
-        elif name == "groups":
+        elif name in ("groups", "leave_out"):
             settings["action"] = CommaSeparated
         elif name == "tables":
             settings |= {"action": "extend", "nargs": "+"}
@@ -48,6 +48,9 @@ def policy_options(repair: Mapping[str, Any]) -> Iterator[str]:
         if choice.is_switch:
             if bool(value) != choice.is_on:
                 yield f"--{choice.flag}" if value else f"--no-{choice.flag}"
+        elif value and name == "leave_out":
+            if ids := [one for one in value if one not in repair["transactions"]]:
+                yield f"--{choice.flag}={','.join(ids)}"
         elif value and name != "groups":
             yield from (f"--{choice.flag}={entry}" for entry in value)
 

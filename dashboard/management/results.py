@@ -161,12 +161,10 @@ def _format_nearby(view: JobView, nearby: Nearby, values: Sequence[NearbyValues]
         lines += ["  These unselected transactions ran within seconds, and may be part of the same action:"]
         lines += [_format_nearby_line(line, values) for line in nearby.closest]
         lines += [f"  If they belong to the mistake, add them with `{_adding(view, nearby.closest_ids)}`."]
-    for line in nearby.alike:
-        lines += [
-            "  Other transactions made a similar change within seconds:",
-            _format_nearby_line(line, values),
-        ]
-        lines += [f"  They are not reverted unless you add them with `{_adding(view, line.transactions)}`."]
+    if nearby.alike:
+        lines += ["  Other transactions made a similar change within seconds:"]
+        lines += [_format_nearby_line(line, values) for line in nearby.alike]
+        lines += [f"  They are not reverted unless you add them with `{_adding(view, nearby.alike_ids)}`."]
     if further := nearby.further[:MAX_UNRELATED]:
         lines += ["  These ran within seconds too. To add one, repeat `--transaction`."]
         lines += [_format_nearby_line(line, values) for line in further]
@@ -232,6 +230,8 @@ def _apply_advice(view: JobView, advice: Advice) -> list[str]:
     lines = [f"  Nothing was changed. To repair these rows, run `{apply}`."]
     if len(report.parts or report.groups) > 1:
         lines += [f"  To revert only a part, add `--group`, {options}."]
+    if sum(group.rows for group in report.groups) > 1:
+        lines += [f"  `{command('job rows')} {view.id}` lists the rows, with IDs for `--leave-out`."]
     return lines
 
 

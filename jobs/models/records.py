@@ -53,11 +53,15 @@ class RepairRecord:
     """The request and the counts of a repair or its preview. It has no row values.
 
     `options` has the whole column, from which the selection and the policy read their own keys. `result` and
-    `undo` are the reports of the job and of its last Undo or Redo.
+    `undo` are the reports of the job and of its last Undo or Redo. `read_transactions` also has those that
+    the user has left out, which the job does not revert.
     """
 
     options: Mapping[str, Any] = field(default_factory=dict)
     transactions: Sequence[str] = ()
+    read_transactions: Sequence[str] = ()
+    leave_out: Sequence[str] = ()
+    edited_id: str | None = None
     summary: str = ""
     database_oid: int = 0
     backup_id: str | None = None
@@ -84,6 +88,9 @@ class RepairRecord:
         values = _known_values(cls, options)
         if not values.get("transactions") and options.get("transaction"):  # 1.1.0 recorded only one.
             values["transactions"] = [options["transaction"]]
+        values["read_transactions"] = values.get("transactions", ())
+        if left_out := set(values.get("leave_out", ())):
+            values["transactions"] = [one for one in values["read_transactions"] if one not in left_out]
         values["at"] = _time_or_none(values.get("at"))
         return cls(options, **values)
 

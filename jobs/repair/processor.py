@@ -12,10 +12,13 @@ from jobs.connections.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.pitr.recovery.processor import private_keys_of
+from jobs.pitr.transactions.summary import TransactionId
 from jobs.queue.job import Job
 from jobs.repair.checks import rules, same_transaction
+from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.later_writes import without_wal
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
+from jobs.repair.engine.model.row_list import transactions_among
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before, restored_since
 from jobs.repair.engine.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
@@ -23,9 +26,10 @@ from jobs.repair.enqueue import check_target
 from jobs.repair.keys import truncations
 from jobs.repair.orders.order import RepairOrder, format_counts, recorded_order
 from jobs.repair.orders.source import Transactions
-from jobs.repair.previews import stored
+from jobs.repair.previews import key_facts, stored
 from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.reading import ChangeReader, ReadChanges, Replayed
+from jobs.repair.sources.from_transaction.later_wal import LaterWal
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.preflight.run import blocking_findings
 from jobs.runtime.control import JobControl
@@ -101,6 +105,7 @@ class _Run(ChangeReader):
         named = [
             text for selection in (order.selection, *order.added_selections) for text in selection.tables
         ]
+        ids = order.source.ids if isinstance(order.source, Transactions) else ()
         selector = StoredSelector(order.pending_selections, order.selection.columns)
         return replace(
             order.policy,
@@ -108,7 +113,8 @@ class _Run(ChangeReader):
             named_tables=tuple(named),
             selector=selector if order.pending_selections else None,
             can_adjust=rules.can_adjust(order.source),
-            first_xid=order.source.ids[0].xid if isinstance(order.source, Transactions) else None,
+            first_xid=order.reverted_ids[0].xid if ids else None,
+            transactions={one.commit_lsn: str(one) for one in ids},
             read_later=found.later_wal.read if found.later_wal else without_wal,
             includes_trigger_writes=order.source.is_exact,
         )
@@ -150,9 +156,36 @@ class _Run(ChangeReader):
 
     def preview(self, lock: TargetLock, replayed: Replayed) -> Outcome:
         warnings = self.check(lock)
-        found = self.read(lock, replayed)
+        found = self._without_left_out(self._read_for_preview(lock, replayed))
         report = preview_repair(lock, self.control, found.changes, self.flags, self.policy(lock, found))
-        return Outcome(self._result(report, warnings, self._keep(found, report)))
+        notes = self._keep(found, report)
+        if report.row_list:
+            stored.as_worker(self.job, self.control, key_facts.put, self.job.id, found.changes)
+        return Outcome(self._result(report, warnings, notes))
+
+    def _read_for_preview(self, lock: TargetLock, replayed: Replayed) -> ReadChanges:
+        """An edit of the selection reuses what its preview learned about keys. The repair checks again."""
+        facts = self.control.retry_on_outage(partial(key_facts.load, self.row.repair_record.edited_id))
+        if facts and not self.order.replays_unlocked:
+            replayed = self.replay()
+        if not (facts and replayed.changes and replayed.is_previewed):
+            return self.read(lock, replayed)
+        changes = replace(replayed.changes, **facts)
+        return ReadChanges(changes, True, replayed.is_stored, later_wal=self._later_wal(changes))
+
+    def _without_left_out(self, found: ReadChanges) -> ReadChanges:
+        """Return the changes so that the transactions which are left out count as the application's."""
+        left_out = {TransactionId.parse(one).xid for one in transactions_among(self.order.policy.leave_out)}
+        if not left_out:
+            return found
+        changes = replace(found.changes, xids=[xid for xid in found.changes.xids if xid not in left_out])
+        return replace(found, changes=changes, later_wal=self._later_wal(changes))
+
+    def _later_wal(self, changes: Changes) -> LaterWal | None:
+        source = self.order.source
+        if not isinstance(source, Transactions):
+            return None
+        return LaterWal(source, self.order.keys, changes, self.folder, self.control)
 
     def repair(self, lock: TargetLock) -> Outcome:
         if (committed := committed_repair(lock, self.row)) is not None:
@@ -160,7 +193,7 @@ class _Run(ChangeReader):
             return Outcome(columns | self._result(report, [], [COMMITTED_BEFORE]))
         with note_target_unchanged(self.row, self.control):
             warnings = self.check(lock)
-            found = self.read(lock, Replayed())
+            found = self._without_left_out(self.read(lock, Replayed()))
             lock.check()
         try:
             columns, report = apply_repair(
@@ -181,6 +214,8 @@ class _Run(ChangeReader):
         if is_stored is None or (found.later_wal and found.later_wal.has_findings):
             is_stored = stored.save_changes(self.job, found.changes, self.control)
         report = replace(report, samples=[*report.samples, *found.shown])
+        if not (is_stored or self.order.source.is_exact):  # The next reading gives the rows other IDs.
+            report = replace(report, row_list=None)
         stored.as_worker(self.job, self.control, stored.put_values, self.job.id, report)
         return [] if is_stored else [NOT_STORED]
 

@@ -20,6 +20,7 @@ from jobs.pitr.transactions import TransactionId
 from jobs.repair.checks import rules, selection_check
 from jobs.repair.checks.permissions import require_job_rights
 from jobs.repair.engine.model.report import KINDS, RepairReport
+from jobs.repair.engine.model.row_list import MAX_LISTED_ROWS, TABLE_OR_ROW_ID, transactions_among
 from jobs.repair.engine.planning.policy import CHOICES, Policy
 from jobs.repair.engine.tables.column_mapping import MAPPING, MAPPING_FORM
 from jobs.repair.engine.tables.column_names import QUALIFIED
@@ -31,12 +32,14 @@ from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup
 from jobs.target.names import MAX_NAME_BYTES
 from jobs.times import format_time
+from pgbr.invocation import command
 from pgbr.postgres.dumpfiles.patterns import pattern_problem
 from pgbr.postgres.options import MAX_LIST_ITEMS, MAX_TEXT_CHARS
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, join_names
 
 MAX_TRANSACTIONS = 10_000
+MAX_LEFT_OUT = MAX_TRANSACTIONS + MAX_LISTED_ROWS
 OPTIONS = SELECTION | CHOICES
 # A repair from clones takes these besides its tables.
 CLONE_OPTIONS = ("only", "columns", "where", "where_new", "map_columns", "exact_values")
@@ -82,8 +85,10 @@ def read_repair_choices(
         tuple(kind for kind in KINDS if kind in only),
         exact_values,
     )
+    if isinstance(left_out := policy.get("leave_out"), Sequence):
+        policy["leave_out"] = _left_out_ids(left_out)
     for name, value in policy.items():
-        if not CHOICES[name].is_switch and isinstance(value, Sequence):
+        if not CHOICES[name].is_switch and isinstance(value, Sequence) and name != "leave_out":
             _names(name, value)
     mode = (PREVIEW if preview else REPAIR).mode
     return RepairChoices(mode, selection, policy, options or {}, keys)
@@ -157,6 +162,7 @@ def build_revert(
     require_superuser(by)
     with as_invalid_value("transaction", ServiceError):
         ids = parse_transactions([given] if isinstance(given, str) else given)
+        ids, choices = _without_left_out(ids, choices)
         ends = [transactions.find_transaction(server, str(one), choices.keys) for one in _ends(ids)]
     first, last = ends[0], ends[-1]
     if first.database_oid != last.database_oid:
@@ -180,6 +186,19 @@ def build_revert(
         dropped_columns=first.dropped_columns,
     )
     return _order(into, choices, source)
+
+
+def _without_left_out(
+    ids: list[TransactionId], choices: RepairChoices
+) -> tuple[list[TransactionId], RepairChoices]:
+    """Return the transactions to read, and the choices without the IDs of the others."""
+    left_out = dict.fromkeys(choices.policy.get("leave_out", ()))
+    remaining = [one for one in ids if str(one) not in left_out]
+    if not remaining:
+        raise ServiceError(rules.NOTHING_LEFT)
+    given = set(map(str, ids))
+    policy = {**choices.policy, "leave_out": [one for one in left_out if one not in given]}
+    return remaining, replace(choices, policy=policy)
 
 
 def parse_transactions(texts: Sequence[str]) -> list[TransactionId]:
@@ -230,9 +249,32 @@ def build_apply(
         preview_id=order.preview_id or row.id,
         origin=stored.load_origin(row),
     )
-    if choices.selection.is_empty:
-        return replace(order, previewed=_known_counts(report, earlier.groups, policy.groups))
-    return replace(order, added_selections=(*order.added_selections, choices.selection))
+    if not choices.selection.is_empty:
+        order = replace(order, added_selections=(*order.added_selections, choices.selection))
+    elif set(policy.leave_out) == set(earlier.leave_out):
+        order = replace(order, previewed=_known_counts(report, earlier.groups, policy.groups))
+    if isinstance(order.source, Transactions) and _needs_new_reading(row, policy, earlier):
+        rules.require_valid(order)
+        fresh = RepairChoices(order.mode, order.selection, policy.as_dict(), order.flags, order.keys)
+        smaller = build_revert(
+            order.source.server, order.database, fresh, row.repair_record.read_transactions, by=by
+        )
+        return replace(smaller, added_selections=order.added_selections, origin=order.origin)
+    is_edit = policy != earlier and policy == replace(
+        earlier, groups=policy.groups, leave_out=policy.leave_out
+    )
+    return replace(order, edited_id=row.id) if is_edit and order.is_preview else order
+
+
+def _needs_new_reading(row: RestoreJob, policy: Policy, earlier: Policy) -> bool:
+    """Return whether the stored changes give no exact result without the transactions that are left out."""
+    left_out = set(transactions_among(policy.leave_out))
+    if left_out and policy.discard_edits:  # That takes back all changes since the set's first commit.
+        return True
+    if left_out <= set(earlier.leave_out):
+        return False
+    listed = stored.load_row_list(row)
+    return listed is None or not listed.separable
 
 
 def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User) -> RepairOrder:
@@ -246,7 +288,7 @@ def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User)
         order,
         mode=PREVIEW.mode,
         selection=replace(selection, tables=tables, where=where),
-        policy=replace(order.policy, groups=()),
+        policy=replace(order.policy, groups=(), leave_out=()),
         keys=keys,
         preview_id=None,
         added_selections=(),
@@ -256,14 +298,20 @@ def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User)
 def build_with_transactions(row: RestoreJob, ids: str, keys: Sequence[str] = (), *, by: User) -> RepairOrder:
     """Return a preview of the job's transactions and of those with the comma-separated `ids`.
 
-    It has no selection, because that would leave out the added transactions' tables.
+    What the user has left out stays so. A selection does not, because it would leave out the added tables.
     """
     require_job_rights(row, by)
     order = recorded_order(row)
     source = order.source
     if not isinstance(source, Transactions):
         raise ServiceError(f"Job {row.id} does not revert transactions.")
-    policy = replace(order.policy, groups=()).as_dict()
+    added = set(map(str, parse_transactions([ids])))
+    left_out = [one for one in order.policy.leave_out if one not in added]
+    report = recorded_report(row.repair_record.result)
+    parts = {part.id for part in report.parts} if report else set()
+    if order.policy.groups and parts.issuperset(order.policy.groups):
+        left_out += sorted(parts.difference(order.policy.groups))
+    policy = replace(order.policy, groups=(), leave_out=tuple(left_out)).as_dict()
     choices = RepairChoices(PREVIEW.mode, RepairSelection(()), policy, order.flags, keys)
     larger = build_revert(source.server, order.database, choices, [*map(str, source.ids), ids], by=by)
     return replace(larger, origin=stored.load_origin(row))
@@ -317,6 +365,18 @@ def _source_database(server: PitrServer, named: str, given: str | None, by: User
 def _conditions(name: str, given: Sequence[str]) -> tuple[Condition, ...]:
     with as_invalid_value(name, ServiceError):
         return tuple(parse_where(text, f"--{FLAGS[name]}") for text in given)
+
+
+def _left_out_ids(given: Sequence[str]) -> list[str]:
+    """Return the IDs in the form in which pgbr prints them. Commas or spaces may separate several."""
+    words = " ".join(given).replace(",", " ").split()
+    if len(words) > MAX_LEFT_OUT:
+        raise InvalidValue("leave_out", f"`--leave-out` accepts at most {MAX_LEFT_OUT:,} IDs.")
+    try:
+        return [one if TABLE_OR_ROW_ID.fullmatch(one) else str(TransactionId.parse(one)) for one in words]
+    except ServiceError:  # Its message would repeat the text, which may be a row's value.
+        message = f"`--leave-out` takes the IDs that `{command('job rows')}` lists for a preview."
+        raise InvalidValue("leave_out", message) from None
 
 
 def _names(name: str, given: Sequence[str]) -> tuple[str, ...]:

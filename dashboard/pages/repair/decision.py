@@ -38,7 +38,7 @@ RESTORE_INSTEAD = (
     "Choose “Restore” above, correct the rows in the application, or first revert their later changes."
 )
 # These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
-REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
+REMEDIES = [name for name in CHOICES if name not in ("groups", "leave_out", "skip_conflicts")]
 REMEDY_LABELS = {
     "keep_columns": "Keep the later values of",
     "adjust_columns": "Adjust",
@@ -87,8 +87,9 @@ class Decision:
         self.parts = _offered_parts(self._report, self._policy)
         self._all_ids = {part.id for part in self.parts}
         self._shown_ids = self._all_ids.intersection(self._policy.groups or self._all_ids)
+        self._shown_ids.difference_update(self._policy.leave_out)
         self._shown_remedies = list(_remedies_in(self._policy))
-        self._ids = self._shown_ids if self._policy.groups else self._proposed_ids()
+        self._ids = self._shown_ids if self._policy.groups else self._proposed_ids() & self._shown_ids
         self.advice = Advice(self._report)
         self._remedies = list(self._shown_remedies)
         self.questions = questions_of(self._report)
@@ -126,6 +127,7 @@ class Decision:
             values["groups"] = self._policy.groups
         elif self._ids == self._all_ids == self._proposed_ids() and self._report.parts:
             values["groups"] = ()  # The job is then not recorded as a partial one.
+        values["leave_out"] = [one for one in self._policy.leave_out if applies or one not in self._all_ids]
         for name, value in self._remedies:
             values.setdefault(name, []).append(value)
         return values
@@ -231,7 +233,9 @@ class Decision:
     def _proposed_ids(self) -> set[str]:
         """Return the parts to tick at first, which are none if intended changes can be among them."""
         is_mixed_set = len(self._repair.transactions) > MAX_TICKED_TRANSACTIONS and len(self.parts) > 1
-        if self._repair.until or is_mixed_set:
+        # Whoever has gone through a set's transactions, or through the rows of the only part, has chosen.
+        has_chosen = self._policy.leave_out and (self._repair.transactions or len(self.parts) == 1)
+        if (self._repair.until or is_mixed_set) and not has_chosen:
             return set()
         return {part.id for part in self.parts if not _records_migrations(part.table)}
 

@@ -13,6 +13,7 @@ from dashboard.pages.common.base import current_user, visible_row
 from dashboard.pages.common.option_labels import REPAIR_LABELS
 from dashboard.pages.pitr.time_form import OptionalKeyForm, has_wal_without_key
 from dashboard.pages.repair.decision import Decision
+from dashboard.pages.repair.row_choice import describe_left_out
 from dashboard.pages.repair.samples import sample_tables
 from dashboard.pages.repair.table_list import table_lines, unfolded_count
 from dashboard.pages.restore.detail import describe_recovery
@@ -89,8 +90,11 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         context |= _decision_context(Decision(row, request.POST or None), report, values)
         context |= {
             "limits": ONLY_DATABASE if repair.transactions else method_of(repair),
-            "asks_for_key": (can_grow or not stored.find_changes(row)) and _may_need_key(row),
+            "asks_for_key": (can_grow or not stored.find_changes(row)) and may_need_key(row),
             "risks": [risk for risk in row.found_risks if not risk.accepted],
+            "has_row_list": stored.available_until(row, stored.ROW_LIST) is not None,
+            "is_set": len(repair.read_transactions) > 1,
+            "left_out": describe_left_out(repair),
             "key_form": OptionalKeyForm(request),
         }
     return context
@@ -141,7 +145,7 @@ def _describe_effect(report: RepairReport) -> str:
     return join_names(phrases) or "changes no rows"
 
 
-def _may_need_key(row: RestoreJob) -> bool:
+def may_need_key(row: RestoreJob) -> bool:
     source = recorded_order(row).source
     if any(map(needs_private_key, source.backups)):
         return True
@@ -170,6 +174,8 @@ def _describe_choices(row: RestoreJob) -> Iterator[tuple[str, object]]:
     for name, choice in CHOICES.items():
         if name == "groups" and repair.get(name):
             yield choice.label, f"only the {len(repair[name]):,} selected"
+        elif name == "leave_out" and repair.get(name):
+            yield choice.label, describe_left_out(row.repair_record)
         elif repair.get(name):
             yield choice.label, "yes" if choice.is_switch else ", ".join(repair[name])
     yield from ((field.label, row.flags[field.name]) for field in REPAIR_FIELDS if field.name in row.flags)

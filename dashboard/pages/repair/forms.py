@@ -137,6 +137,8 @@ class PreviewForm(PointInTimeForm):
         self.sources = sources
         for name in (*SELECTION, *POLICY_FIELDS):
             self.fields[name] = _option_field(orders.OPTIONS[name])
+        if not self.initial.get("leave_out"):  # The IDs come from a preview's list of rows.
+            del self.fields["leave_out"]
         self.fields["tables"].required = not sources.transactions
         self.options = RepairOptionsForm(*args, initial=self.initial)
         database, backup = self.fields["database"], self.fields["backup"]
@@ -213,7 +215,8 @@ class PreviewForm(PointInTimeForm):
     @property
     def policy_fields(self) -> list[forms.BoundField]:
         """The fields of the policy, with the switches last."""
-        return [self[name] for name in sorted(POLICY_FIELDS, key=lambda name: CHOICES[name].is_switch)]
+        names = [name for name in POLICY_FIELDS if name in self.fields]
+        return [self[name] for name in sorted(names, key=lambda name: CHOICES[name].is_switch)]
 
     def order(self) -> RepairOrder:
         """Return the preview that the two valid forms ask for. May raise `USER_ERRORS`."""

@@ -1,4 +1,4 @@
-"""The requests that start a repair's preview, apply it and download its skipped rows."""
+"""The requests that start a repair's preview, list its rows, apply it and download its skipped rows."""
 
 from __future__ import annotations
 
@@ -20,12 +20,15 @@ from dashboard.pages.common.views import USER_ERRORS, render_site_page
 from dashboard.pages.pitr.time_form import OptionalKeyForm
 from dashboard.pages.pitr.views import form_page
 from dashboard.pages.repair.decision import Decision
+from dashboard.pages.repair.detail import may_need_key
 from dashboard.pages.repair.forms import PreviewForm
+from dashboard.pages.repair.row_choice import RowChoice
 from dashboard.pages.repair.start import Start, read_start
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import RestoreJob
-from jobs.repair.checks.permissions import download_skipped, find_repair
+from jobs.repair.checks.permissions import download_skipped, find_repair, view_row_list
 from jobs.repair.engine.model.headline import Origin
+from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.orders.order import RepairOrder
 from jobs.requests.approval import Checked, NotConfirmed, check_order
 from jobs.requests.repair import (
@@ -124,6 +127,30 @@ def _decided_order(request: HttpRequest, row: RestoreJob, keys: Sequence[str]) -
     applies = step == "go" and decision.is_shown
     choices = read_repair_choices(preview=not applies, keys=keys, **decision.policy(applies=applies))
     return build_apply(row, choices, by=by, replaces_policy=True)
+
+
+@form_page
+def rows_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
+    """List a preview's rows or transactions, and preview the ticked ones. No URL has the search's text."""
+    row, by = _find_job(request, job_id), current_user(request)
+    choice = RowChoice(row, request.POST, by_transaction="transactions" in request.GET)
+    form = OptionalKeyForm(request, request.POST or None)
+    if request.POST.get("step") == "preview" and form.is_valid():
+        try:
+            policy = Policy.from_dict(row.repair_record.options).as_dict() | {"leave_out": choice.left_out}
+            choices = read_repair_choices(preview=True, keys=form.cleaned_data["private_key"], **policy)
+            order = build_apply(row, choices, by=by, replaces_policy=True)
+            return _enqueue(request, check_order(order, by=by))
+        except USER_ERRORS as error:
+            messages.error(request, with_labels(str(error), "repair"))
+    try:
+        context = choice.context(*view_row_list(row, choice.search, by=by))
+    except USER_ERRORS as error:
+        messages.error(request, with_labels(str(error), "repair"))
+        return redirect(row.kind.url(row.pk))
+    context["asks_for_key"] = context["may_read_again"] and may_need_key(row)
+    title = f"Choose the {choice.noun}s to revert"
+    return render_site_page(request, "repair/row_choice.html", title, row=row, key_form=form, **context)
 
 
 @require_GET

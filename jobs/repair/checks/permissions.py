@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from typing import Any
@@ -19,6 +21,7 @@ from jobs.pitr.servers import require_superuser
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.nearby import NearbyValues
 from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
+from jobs.repair.engine.model.row_list import ListedRow, RowList
 from jobs.repair.engine.model.secret_values import SecretMask
 from jobs.repair.orders.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.previews import stored
@@ -28,6 +31,8 @@ from jobs.restore.token_limits import require_own_target
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.text import iso_time
+
+PLACEHOLDER = re.compile(r"\[secret \d+\]")
 
 
 @dataclass(frozen=True)
@@ -132,6 +137,39 @@ def _masked(values: RowValues, report: RepairReport | None) -> RowValues:
     return RowValues(
         values.expires_at, samples, values.conditions, common_values, notes, nearby, origin, values
     )
+
+
+def view_row_list(row: RestoreJob, search: str = "", *, by: User) -> tuple[RowList, list[ListedRow]]:
+    """Return a preview's list and its rows that show a text, and record the view. Raises as `view_rows` does.
+
+    The rows are not masked yet, because only a few are shown at a time. Call `masked_rows` for those.
+    """
+    require_job_rights(row, by)
+    listed = stored.load_row_list(row)
+    if listed is None:
+        raise Conflict(
+            f"Job {row.id} has no list of rows. Only a preview of several rows has one, for less than a day."
+        )
+    record_action(by, "view rows", row, target=row.target_name)
+    wanted = search.strip().casefold()
+    return listed, [one for one in listed.rows if not wanted or _shows(one, wanted)]
+
+
+def masked_rows(rows: Iterable[ListedRow]) -> list[ListedRow]:
+    mask = SecretMask()
+    masked = []
+    for row in rows:
+        values, written = mask.values(row.table, row.values), mask.values(row.table, row.written)
+        masked.append(replace(row, values=values, written=written, title=mask.text(row.title)))
+    return masked
+
+
+def _shows(row: ListedRow, wanted: str) -> bool:
+    """Return whether a row has a text outside its secrets, which a search could otherwise spell out."""
+    if not any(wanted in text.casefold() for text in row.texts):  # Masking every row would be slow.
+        return False
+    (masked,) = masked_rows([row])
+    return any(wanted in part.casefold() for text in masked.texts for part in PLACEHOLDER.split(text))
 
 
 def download_skipped(row: RestoreJob, *, by: User) -> bytes:

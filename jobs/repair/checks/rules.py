@@ -6,10 +6,13 @@ from dataclasses import replace
 
 from jobs.errors import InvalidValue, ServiceError
 from jobs.repair.engine.model.report import KINDS
+from jobs.repair.engine.model.row_list import transactions_among
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period, Source, State, Transactions
 from jobs.repair.selections.selection import MAX_CONDITIONS, RepairSelection
-from pgbr.util.text import join_names
+from pgbr.util.text import format_names, join_names
+
+NOTHING_LEFT = "All transactions are left out. Keep at least one."
 
 
 def require_valid(order: RepairOrder) -> None:
@@ -27,6 +30,24 @@ def require_valid(order: RepairOrder) -> None:
         )
     if isinstance(source, Period):
         _require_forward(order, source)
+    _require_known_ids(order)
+
+
+def _require_known_ids(order: RepairOrder) -> None:
+    source, left_out = order.source, order.policy.leave_out
+    ids = source.ids if isinstance(source, Transactions) else ()
+    if unknown := set(transactions_among(left_out)).difference(map(str, ids)):
+        raise InvalidValue(
+            "leave_out", f"`--leave-out` names no transaction of this repair: {format_names(unknown)}."
+        )
+    if ids and not order.reverted_ids:
+        raise InvalidValue("leave_out", NOTHING_LEFT)
+    if left_out and not (source.is_exact or order.preview_id):
+        raise InvalidValue(
+            "leave_out",
+            "The IDs in `--leave-out` fit only the preview that listed them. Preview without them, and then "
+            "leave the rows out again.",
+        )
 
 
 def can_adjust(source: Source) -> bool:

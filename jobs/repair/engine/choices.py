@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from jobs.repair.engine.explaining import outline
+from jobs.repair.engine.explaining.listed_rows import RowLister
 from jobs.repair.engine.keys import reissued_keys, reused_keys
 from jobs.repair.engine.model.changes import Changes, TableChanges, rows_file
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.engine.model.report import CommonValue, Group
+from jobs.repair.engine.model.row_list import RowList
 from jobs.repair.engine.planning import column_roles, counters, groups, remaining_inserts, trees
 from jobs.repair.engine.planning.combining import combine_changes
+from jobs.repair.engine.planning.leaving_out import LeftOut
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.planning.selecting import keep_nothing
 from jobs.repair.engine.staging.fit import Hints, hints_by_table
 from jobs.repair.engine.staging.fit_check import require_fit
 from jobs.repair.engine.staging.loading import file_loader, stage
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.column_names import find_in_table, find_qualified, names_in_table
 from jobs.repair.engine.tables.key_columns import named_references
 from jobs.repair.engine.tables.links import Links, read_links
+from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
 from pgbr.invocation import command
@@ -35,7 +40,8 @@ from pgbr.util.text import format_names
 class Chosen:
     """The staged tables, and what was learned before some of their changes were left out.
 
-    `kept_records` are the tables whose records of migrations stay, because their definitions do.
+    `kept_records` are the tables whose records of migrations stay, because their definitions do. A preview
+    of several rows has a `row_list`. `warnings` and `risks` are about the rows that the user has left out.
     """
 
     links: Links
@@ -45,10 +51,13 @@ class Chosen:
     common_values: list[CommonValue] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     kept_records: list[str] = field(default_factory=list)
+    row_list: RowList | None = None
+    warnings: list[str] = field(default_factory=list)
+    risks: list[FoundRisk] = field(default_factory=list)
 
 
 def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
-    """Stage the changes, and apply the selections and then the policy's groups. Raises `JobFailed`."""
+    """Stage the changes, and apply the selections and then the policy's IDs. Raises `JobFailed`."""
     chosen = Chosen(read_links(session))
     try:
         selected = _stage_tables(session, changes, policy, chosen)
@@ -57,29 +66,76 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         for staged in chosen.tables:
             mark_kept(staged, policy)
         _mark_adjusted(chosen.tables, policy.adjust_columns)
-        if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
+        left = LeftOut(session, changes, chosen.tables, policy.leave_out)
+        if is_preview or policy.groups or left.parts:  # First, so that no selection changes a group's ID.
             chosen.groups = _find_groups(session, chosen.tables, policy.groups)
+        wanted = _wanted_groups(selected, policy, left)
         if policy.selector:
             policy.selector.apply(session, selected)
     except InvalidFlags as error:
         raise JobFailed(str(error)) from error
+    lister = None
+    if is_preview:
+        outline.borrow_titles(session, chosen.tables, chosen.links)
+        if sum(group.rows for group in chosen.groups) > 1:
+            lister = RowLister(session, left.table_ids, policy.transactions)
+    if left.commits:
+        if lister:  # They stay in the list, so that they can be put back.
+            lister.add(selected, left.is_of_transactions)
+        for staged in selected:
+            left.leave_transactions(staged)
     for staged in selected:
         if is_preview:
             parts = groups.find_parts(session, staged)
             chosen.parts += parts
             chosen.common_values += groups.common_values(session, staged, parts)
-        if policy.groups:
-            groups.keep_groups(session, staged, policy.groups)
-        if staged.is_cut:
-            chosen.left_out.append(staged.live.name)
-    for staged in chosen.tables:
+        if wanted is not None:
+            groups.keep_groups(session, staged, wanted)
+    if lister:
+        lister.add(selected)
+    _settle_rows(session, chosen.tables, policy, left)
+    chosen.left_out += [staged.live.name for staged in selected if staged.is_cut]
+    chosen.warnings, chosen.risks = left.warnings, left.risks
+    if lister:
+        chosen.row_list = _row_list(lister, left, _are_separable(session, selected, changes, policy, left))
+    return chosen
+
+
+def _wanted_groups(tables: Sequence[Staged], policy: Policy, left: LeftOut) -> set[str] | None:
+    """Return the IDs of the only groups and parts to revert, or None for all."""
+    if not (policy.groups or left.parts):
+        return None
+    return (set(policy.groups) or set().union(*map(groups.part_ids, tables))) - left.parts
+
+
+def _settle_rows(session: Session, tables: Sequence[Staged], policy: Policy, left: LeftOut) -> None:
+    """Leave one change for each row that is to be reverted."""
+    for staged in tables:
         require_fit(session, staged)
         staged.selected_columns = staged.changed
         if staged.is_set:
             combine_changes(session, staged)
+    left.leave_rows()
+    for staged in tables:
         refuse_second_time(staged, policy)
         remaining_inserts.find_similar(session, staged)
-    return chosen
+
+
+def _row_list(lister: RowLister, left: LeftOut, separable: bool) -> RowList:
+    rows = []
+    for row in lister.rows:
+        is_left_out = row.id in left.row_ids or row.transaction in left.transactions
+        rows.append(replace(row, is_left_out=True) if is_left_out else row)
+    return RowList(rows, lister.unlisted, separable)
+
+
+def _are_separable(
+    session: Session, tables: Sequence[Staged], changes: Changes, policy: Policy, left: LeftOut
+) -> bool:
+    """Return whether each transaction's changes are known. Nothing records whose a subtransaction is."""
+    if not changes.is_set or len(changes.xids) > len(policy.transactions) - len(left.commits):
+        return False
+    return not any(has_rows(session, f"{one.commits} WHERE pgbr_origin = 'unread'") for one in tables)
 
 
 def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Chosen) -> list[Staged]:
@@ -106,9 +162,8 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             chosen.left_out.append(qualified_name(table.key))
         is_selected = table in named and table not in kept
         was_emptied = reused_keys.was_emptied(session, table, changes.emptied)
-        may_hide_rows = (
-            bool(policy.adjust_columns and (policy.selector or policy.groups)) and table not in kept
-        )
+        is_narrowed = policy.selector or policy.groups or policy.leave_out
+        may_hide_rows = bool(policy.adjust_columns and is_narrowed) and table not in kept
         if not (is_selected or ((was_emptied or may_hide_rows) and _has_references(session, table))):
             continue
         staged = stage(session, index, table, load, hints[index])

@@ -30,6 +30,8 @@ def with_evidence(session: Session, chosen: Chosen, changes: Changes, policy: Po
     changes = replace(
         changes, notes=list(changes.notes), risks=list(changes.risks), unchecked=list(changes.unchecked)
     )
+    changes = replace(changes, warnings=[*changes.warnings, *chosen.warnings])
+    changes.risks.extend(chosen.risks)
     add_copies(session, chosen.tables, chosen.links, changes, policy)
     miscounted, unchecked = stale_counts.find(session, chosen.tables, chosen.links)
     changes.risks.extend(miscounted)

@@ -8,7 +8,6 @@ from jobs.repair.engine.choices import Chosen, stage_chosen
 from jobs.repair.engine.evidence import with_evidence
 from jobs.repair.engine.explaining import (
     advice_facts,
-    outline,
 )
 from jobs.repair.engine.explaining.cautions import (
     overlap_cautions,
@@ -44,7 +43,6 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         tables = chosen.tables
         undo_schema(session, tables, "")
         changes = with_evidence(session, chosen, changes, policy)
-        outline.borrow_titles(session, tables, chosen.links)
         prepare_planning(session, tables)
         with planned(session, tables, policy) as (references, report):
             report = with_samples(session, tables, explained(session, chosen, report, changes, policy))
@@ -63,7 +61,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
     nearby = changes.nearby
     if chosen.left_out:
         nearby = nearby.for_columns(set().union(*(staged.selected_columns for staged in tables)))
-    return replace(report, nearby=nearby, nearby_values=changes.nearby_values)
+    return replace(report, nearby=nearby, nearby_values=changes.nearby_values, row_list=chosen.row_list)
 
 
 def _add_groups(session: Session, chosen: Chosen, report: RepairReport) -> None:

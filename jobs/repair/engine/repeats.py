@@ -50,10 +50,8 @@ def same_repairs(row: RestoreJob) -> QuerySet[RestoreJob]:
     """Return the other repairs and previews with the same transactions, or with the rows of one preview."""
     others = RestoreJob.objects.filter(kind__in=(*REPAIRS, *PREVIEWS)).exclude(id=row.id)
     repair = row.repair_record
-    if repair.transactions:
-        same = Q(repair__transactions=repair.transactions)
-        if len(repair.transactions) == 1:
-            same = Q(repair__transaction=repair.transactions[0])
+    if ids := repair.read_transactions:
+        same = Q(repair__transaction=ids[0]) if len(ids) == 1 else Q(repair__transactions=ids)
         return others.filter(same, _on_same_server(row))
     origin = repair.preview_id or str(row.id)
     return others.filter(Q(id=origin) | Q(repair__preview_id=origin))

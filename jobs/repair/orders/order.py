@@ -13,11 +13,13 @@ from uuid import UUID
 from jobs.errors import ServiceError
 from jobs.kinds import PREVIEW, PREVIEWS, REPAIR, REPAIRS, WAL_PREVIEW, WAL_REPAIR, JobKind
 from jobs.models import Database, RestoreJob
+from jobs.pitr.transactions.summary import TransactionId
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.orders.source import OldState, Source, recorded_source
+from jobs.repair.orders.source import OldState, Source, Transactions, recorded_source
 from jobs.repair.selections.selection import Filter, RepairSelection
+from pgbr.postgres.options import NEEDS_NEW_WORKER
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from pgbr.util.text import format_names, iso_time, join_names, uuid_or_none
 
@@ -39,7 +41,8 @@ class RepairOrder:
     `mode` is "repair" or "preview". `flags` are among `REPAIR_FIELDS`. `preview_id` is the job whose stored
     rows are used, and `previewed` is its result if that has the same selection. `added_selections` were
     given with a preview, and each narrows it further. `jobs.repair.checks.rules` says which combinations are
-    valid. `origin` is the row from which the user started.
+    valid. `origin` is the row from which the user started. `edited_id` is the preview of which this one only
+    changes the selection.
     """
 
     database: Database
@@ -55,6 +58,7 @@ class RepairOrder:
     added_selections: tuple[RepairSelection, ...] = ()
     origin: Origin | None = None
     accept: Sequence[str] = ()
+    edited_id: UUID | None = None
 
     @property
     def is_preview(self) -> bool:
@@ -74,6 +78,13 @@ class RepairOrder:
         return list(self.added_selections)
 
     @property
+    def reverted_ids(self) -> list[TransactionId]:
+        """The source's transactions, without those that are left out."""
+        left_out = set(self.policy.leave_out)
+        ids = self.source.ids if isinstance(self.source, Transactions) else ()
+        return [one for one in ids if str(one) not in left_out]
+
+    @property
     def replays_unlocked(self) -> bool:
         """Whether the job replays WAL before it locks the target, so that other jobs need not wait."""
         return self.kind is WAL_PREVIEW
@@ -82,7 +93,7 @@ class RepairOrder:
     def effect(self) -> str:
         """A description of the repair with its known counts, as sentences without the last full stop."""
         sentences = [self.source.describe_repair(self.selection), self.source.caveat]
-        if self.added_selections:
+        if self.added_selections or self.policy.leave_out:
             sentences.append("Only the part of that which you have selected is changed.")
         if self.policy.adjust_columns:
             counters = format_names(self.policy.adjust_columns)
@@ -105,19 +116,23 @@ class RepairOrder:
             "added_selections": [selection.as_dict() for selection in self.added_selections],
             **self.policy.as_dict(),
             "preview_id": str(self.preview_id) if self.preview_id else None,
+            "edited_id": str(self.edited_id) if self.edited_id else None,
             "replay_notice": None,
             "key_check_notice": None,
             "result": None,
             "stopped_by_conflicts": False,
             "undo": None,
         }
+        flags = dict(self.flags)
+        if self.policy.leave_out:  # An earlier worker would preview all rows.
+            flags[NEEDS_NEW_WORKER] = True
         return RestoreJob(
             kind=self.kind,
             database=self.database,
             database_name=self.database.name,
             target_name=self.target_name,
             mode=self.mode,
-            flags=dict(self.flags),
+            flags=flags,
             source_name=source.name,
             backup=source.start.backup if isinstance(source, OldState) else None,
             recovery=source.recovery_record(),
@@ -135,11 +150,14 @@ def recorded_order(row: RestoreJob, conditions: Filter | None = None) -> RepairO
     repair = row.repair_record
     records = repair.added_selections
     added = map(RepairSelection.from_dict, records, conditions.added or [Filter()] * len(records))
+    source = recorded_source(row)
+    if isinstance(source, Transactions):
+        source = replace(source, ids=list(map(TransactionId.parse, repair.read_transactions)))
     return RepairOrder(
         row.database,
         row.mode,
         row.target_name,
-        recorded_source(row),
+        source,
         RepairSelection.from_dict(repair.options, conditions),
         Policy.from_dict(repair.options),
         row.flags,

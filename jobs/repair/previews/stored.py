@@ -1,8 +1,8 @@
 """The row values that a repair, its preview or a row history keeps in the metadata database.
 
 A job's parts expire together: the values of its filter, its samples, its groups' common values, its notes,
-its nearby transactions' values, the row that it was started from, its skipped rows, and the directory of its
-changes. Each is split into compressed and encrypted chunks.
+its nearby transactions' values, the row that it was started from, its skipped rows, its list of rows, and
+the directory of its changes. Each is split into compressed and encrypted chunks.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.headline import Origin
 from jobs.repair.engine.model.nearby import NearbyValues
 from jobs.repair.engine.model.report import CommonValue, RepairReport, Sample
+from jobs.repair.engine.model.row_list import RowList
 from jobs.repair.engine.repeats import same_repairs
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.selections.selection import Filter, RepairSelection, parse_where
@@ -47,6 +48,7 @@ FILTER, SAMPLES, COMMON_VALUES = "filter", "samples", "common values"
 NOTES, SKIPPED = "notes", "skipped"
 NEARBY = "nearby"
 ORIGIN = "origin"
+ROW_LIST = "row list"
 FILES = "files"  # The number of chunks of each file of the changes. It is written last.
 FILE_PREFIX = "file "
 RELEASE = "release"  # The version of pgbr that stored the changes. No other version applies them.
@@ -92,6 +94,14 @@ def put_values(job_id: UUID, report: RepairReport) -> None:
         _put(job_id, NEARBY, 0, _encode_json([asdict(one) for one in report.nearby_values]))
     if report.skipped_kept:
         _put(job_id, SKIPPED, 0, _encode(as_csv(report.skipped)))
+    if report.row_list:
+        put_document(job_id, ROW_LIST, report.row_list.as_dict())
+
+
+def load_row_list(row: RestoreJob) -> RowList | None:
+    """Return a preview's list of rows, or None. Show it only through `checks.permissions.view_row_list`."""
+    values = load_document(row.id, ROW_LIST)
+    return RowList.from_dict(values) if values else None
 
 
 def put_samples(job_id: UUID, samples: list[Sample], common_values: Sequence[CommonValue] = ()) -> None:

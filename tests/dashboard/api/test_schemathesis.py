@@ -134,6 +134,7 @@ def real_targets(objects: OwnedObjects) -> dict[str, list[Any]]:
         "backups": [ada.backup.pk],
         "pitr": ["pg-main"],
         "repairs/samples": [RestoreJob.objects.get(mode="preview").pk],
+        "repairs/rows": [RestoreJob.objects.get(mode="preview").pk],
         "repairs/skipped-rows": [RestoreJob.objects.get(mode="preview").pk],
         "row-histories": [RestoreJob.objects.get(mode="history").pk],
         "clone-repairs": [CloneRepair.objects.create(database_id=ada.database.pk).pk],

@@ -21,6 +21,7 @@ class Relation(StrEnum):
     DELETED_PARENTS = "deleted_parents"
     SAME_DELETED_ROWS = "same_deleted_rows"
     REFERS_TO_DELETED = "refers_to_deleted"
+    IN_STEP = "in_step"
     SAME_ROWS = "same_rows"
     REFERS_TO_CHANGED = "refers_to_changed"
 
@@ -29,6 +30,7 @@ EXPLANATIONS = {
     Relation.DELETED_PARENTS: "The selected deleted rows refer to at least one of these rows.",
     Relation.SAME_DELETED_ROWS: "At least one of these rows was then deleted.",
     Relation.REFERS_TO_DELETED: "At least one of these rows refers to a deleted row.",
+    Relation.IN_STEP: "They changed the rows that belong with those of this change, one after another.",
     Relation.SAME_ROWS: "The selected transactions also changed at least one of these rows.",
     Relation.REFERS_TO_CHANGED: "At least one of these rows refers to a changed row.",
 }
@@ -135,7 +137,7 @@ class Nearby:
     @property
     def closest(self) -> list[NearbyLine]:
         """The lines that the user should consider adding, which are those about deleted rows."""
-        return [line for line in self.related if line.relation not in LOOSE]
+        return [line for line in self.related if line.relation not in (*LOOSE, Relation.IN_STEP)]
 
     @property
     def closest_ids(self) -> list[str]:
@@ -146,7 +148,13 @@ class Nearby:
 
     @property
     def alike(self) -> list[NearbyLine]:
-        return [line for line in self._loose_or_unrelated if line.is_alike]
+        """The lines that repeat a selected change, and then those that are in step with it."""
+        in_step = [line for line in self.related if line.relation == Relation.IN_STEP]
+        return [line for line in self._loose_or_unrelated if line.is_alike] + in_step
+
+    @property
+    def alike_ids(self) -> list[str]:
+        return [one for line in self.alike for one in line.transactions]
 
     @property
     def further(self) -> list[NearbyLine]:

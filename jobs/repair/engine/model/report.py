@@ -12,6 +12,7 @@ from typing import Any
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.conventions import title_columns
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
+from jobs.repair.engine.model.row_list import RowList
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import FailedAtTarget
@@ -212,7 +213,7 @@ class RepairReport:
     `outline` has the tables with parents first. Earlier releases recorded none. `risks` can have several of
     one name.
 
-    Only `samples`, `common_values`, `notes`, `nearby_values` and `skipped` contain row values.
+    Only `samples`, `common_values`, `notes`, `nearby_values`, `row_list` and `skipped` contain row values.
     """
 
     tables: list[TableReport]
@@ -240,6 +241,7 @@ class RepairReport:
     outline: list[TableOutline] = field(default_factory=list, compare=False)
     nearby_values: list[NearbyValues] = field(default_factory=list, repr=False)
     risks: list[FoundRisk] = field(default_factory=list)
+    row_list: RowList | None = field(default=None, repr=False, compare=False)
 
     @property
     def merged_risks(self) -> list[FoundRisk]:
@@ -330,7 +332,7 @@ class RepairReport:
 
     def as_dict(self) -> dict[str, Any]:
         """Return the counts as JSON, without warnings and samples."""
-        values = asdict(replace(self, skipped=[]))  # Those rows are too many to copy.
+        values = asdict(replace(self, skipped=[], row_list=None))  # Those rows are too many to copy.
         return {name: values[name] for name in RECORDED_FIELDS}
 
     @classmethod

@@ -70,6 +70,10 @@ def column_parts(staged: Staged) -> dict[str, str]:
     return {_id(staged, "column", [name]): name for name in names}
 
 
+def part_ids(staged: Staged) -> set[str]:
+    return {*column_parts(staged), *(_id(staged, kind, []) for kind in staged.kinds - {"updated"})}
+
+
 def keep_groups(session: Session, staged: Staged, wanted: Collection[str]) -> None:
     """Leave out the changes that are in none of the `wanted` groups and parts."""
     numbers = [str(number) for number, group_id in staged.group_ids.items() if group_id in wanted]

@@ -72,6 +72,10 @@ CHOICES = {
         "map-column", "Renamed columns", "Columns that were renamed since. Omit NEW for a dropped one.",
         "[TABLE.]OLD=NEW"),
     "groups": Choice("group", "Groups", "Revert only these groups or parts of a preview.", "ID"),
+    "leave_out": Choice(
+        "leave-out", "Leave out",
+        "The rows, tables and transactions to leave as they are, by their IDs in the list of a preview's "
+        "rows. The rows that need them are left out too.", "ID"),
 }  # fmt: skip
 
 
@@ -87,13 +91,15 @@ class Policy:
     are the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the
     same key are the same row even in a table that was emptied. `map_columns` are [TABLE.]OLD=NEW,
     without NEW for a column that was dropped. A row that several transactions deleted after another had
-    edited it comes back without those edits if `discard_edits` names all edited columns.
+    edited it comes back without those edits if `discard_edits` names all edited columns. `leave_out` has
+    IDs of transactions, of parts, and of tables and rows as in `jobs.repair.engine.model.row_list`.
 
     The worker adds the fields that are no choices. `repaired_before` has, by table, a job that may have
     reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the
     selections that the source has not, and `can_adjust` says that the source shows a counter's difference.
     `first_xid` is the first of the reverted transactions, if the source has any, and `read_later` reads the
-    WAL after them. The source `includes_trigger_writes` if it has whole transactions.
+    WAL after them. The source `includes_trigger_writes` if it has whole transactions. `transactions` has
+    the IDs of those that were read, by the LSN of their commit.
     """
 
     skip_conflicts: bool = False
@@ -107,11 +113,13 @@ class Policy:
     adjust_columns: tuple[str, ...] = ()
     map_columns: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
+    leave_out: tuple[str, ...] = ()
     repaired_before: Mapping[str, str] = field(default_factory=dict)
     named_tables: tuple[str, ...] = ()
     selector: Selector | None = None
     can_adjust: bool = True
     first_xid: int | None = None
+    transactions: Mapping[int, str] = field(default_factory=dict)
     read_later: LaterReader = without_wal
     includes_trigger_writes: bool = True
 

@@ -120,10 +120,10 @@ def _sample_query(staged: Staged, condition: str) -> str:
     return f"""
         SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
             CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,
-            CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
+            CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{differing(staged)}]::bool[] END,
             (SELECT {sample_values("l", names)} FROM {staged.rows} l
                 WHERE {live.same_key("l", "x") if live.key else current}),
-            CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("n", names)} END, {_title(staged)}
+            CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("n", names)} END, {title_of(staged)}
         FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
         LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
         LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n"""
@@ -149,14 +149,15 @@ def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
     )
 
 
-def _title(staged: Staged) -> str:
+def title_of(staged: Staged) -> str:
     """Return SQL for the title of the row p, or else for that of one of its parents."""
     own = qualified("p", title_columns(tuple(staged.texts)))
     texts = [f"NULLIF({text}::text COLLATE \"C\", '')" for text in (*own, *staged.parent_titles)]
     return name_bytes(f"left(COALESCE({', '.join([*texts, 'NULL'])}), {MAX_VALUE_CHARS})")
 
 
-def _differing(staged: Staged) -> str:
+def differing(staged: Staged) -> str:
+    """Return a list that says for each changed column whether the rows o and n differ in it."""
     return ", ".join(f"NOT {same_text('o', 'n', [name])}" for name in staged.changed)
 
 

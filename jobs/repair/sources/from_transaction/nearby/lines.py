@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 
 from jobs.pitr.transactions.runs import TransactionRun
@@ -15,6 +15,7 @@ from jobs.repair.sources.from_transaction.nearby.effects import (
     changed_columns,
     sort_by_values,
 )
+from jobs.repair.sources.from_transaction.nearby.related_rows import Write
 from pgbr.postgres.wal.row_counts import RowChanges
 
 MAX_RELATED = 5000  # transactions, with those that are like the selected ones
@@ -24,11 +25,25 @@ MAX_IN_OTHER_LINE = 100  # More are the application's normal writes.
 
 @dataclass
 class Findings:
-    """Each commit's relation to the selected rows and the values that it wrote, by the commit's LSN."""
+    """Each commit's relation to the selected rows and the values that it wrote, by the commit's LSN.
 
-    relations: Mapping[int, Relation] = field(default_factory=dict)
+    Commits with equal `keys` did the same.
+    """
+
+    relations: dict[int, Relation] = field(default_factory=dict)
     effects: dict[int, Effect] = field(default_factory=lambda: defaultdict(Effect))
     printer: Printer = field(default_factory=lambda: Printer(None, {}))
+    writes: list[Write] = field(default_factory=list)
+    keys: dict[int, Hashable] = field(default_factory=dict)
+
+    def add_keys(self, commits: Sequence[RowChanges]) -> None:
+        """Give each commit a key from its values, or else from its tables and kinds of change."""
+        self.keys = sort_by_values(self.effects)
+        for commit in commits:
+            if commit.lsn not in self.keys:
+                self.keys[commit.lsn] = frozenset(
+                    (file, frozenset(rows)) for file, rows in commit.files.items()
+                )
 
 
 class Lines:
@@ -44,16 +59,16 @@ class Lines:
         self._own = own
         self._findings = findings
         self._describe = describe
-        self._keys = sort_by_values(findings.effects)
 
     def arrange(self, commits: Sequence[RowChanges], unlisted: int, *, is_complete: bool) -> Nearby:
         """Return the lines for `commits`, which include the selected ones and start with the nearest."""
-        own_keys = {self._key(commit) for commit in commits if commit.lsn in self._own}
+        keys = self._findings.keys
+        own_keys = {keys[commit.lsn] for commit in commits if commit.lsn in self._own}
         groups: dict[tuple[Relation | None, Hashable], list[RowChanges]] = defaultdict(list)
         for commit in commits:
             if commit.lsn not in self._own and commit.files:
                 relation = self._findings.relations.get(commit.lsn)
-                groups[None if relation in LOOSE else relation, self._key(commit)].append(commit)
+                groups[None if relation in LOOSE else relation, keys[commit.lsn]].append(commit)
         related: list[NearbyLine] = []
         others: list[NearbyLine] = []
         room = MAX_RELATED
@@ -71,11 +86,6 @@ class Lines:
                 (related if relation else others).append(line)
         related.sort(key=lambda line: (list(Relation).index(Relation(line.relation or "")), line.time))
         return Nearby(related, others, unlisted, is_complete)
-
-    def _key(self, commit: RowChanges) -> Hashable:
-        """Return the key that groups a commit: its values, or else its tables and kinds of change."""
-        kinds = frozenset((file, frozenset(rows)) for file, rows in commit.files.items())
-        return self._keys.get(commit.lsn, kinds)
 
     def _closest(self, commits: list[RowChanges]) -> Relation | None:
         relations = {self._findings.relations.get(commit.lsn) for commit in commits}

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -39,6 +40,7 @@ from jobs.repair.sources.from_transaction.nearby.related_rows import (
     key_readers,
     linked_filenodes,
 )
+from jobs.repair.sources.from_transaction.nearby.scripts import Script
 from jobs.repair.sources.from_transaction.selected import plan_routes
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -56,6 +58,8 @@ from pgbr.postgres.wal.walker import Batch, file_key
 from pgbr.storage.base import StoreError
 
 MARGIN = timedelta(seconds=MARGIN_SECONDS)
+REACHES = (1, 8, 64)  # A script is followed for this many margins, as far as needed.
+MAX_QUIET_COMMITS = 100  # Among more, only one that is in order is followed, because that costs time.
 MAX_COMMITS = 50_000
 MAX_ROWS = 200_000
 MAX_ROWS_EACH = 20_000  # of one transaction
@@ -66,6 +70,15 @@ class _Part(NamedTuple):
 
     commits: list[RowChanges]
     end_lsn: int
+
+
+class _Reading(NamedTuple):
+    """The commits within some reach of the selected ones. `unlisted` counts those that were not read."""
+
+    commits: list[RowChanges]
+    findings: Findings
+    script: Script
+    unlisted: int
 
 
 class NearbyReader:
@@ -127,29 +140,51 @@ class NearbyReader:
         return Nearby(complete=False)
 
     def _read_run(self, record_filter: RecordFilter, run: Run, window_start: datetime) -> Nearby:
+        reading = near = self._read_within(record_filter, run, window_start)
+        self._deleted_soon = dict(count_deleted_soon(near.findings.writes, self._own))
+        is_quiet = len(near.commits) + near.unlisted - len(self._own) <= MAX_QUIET_COMMITS
+        for reached, reach in pairwise(MARGIN * factor for factor in REACHES):
+            if not (self._reaches_edge(reading, reached) and (is_quiet or reading.script.is_in_order)):
+                break
+            reading = self._read_within(record_filter.widened(reach), run, window_start)
+        reading.script.mark(reading.findings)
+        listed = reading.script.members.union(one.lsn for one in near.commits)
+        commits = [one for one in reading.commits if one.lsn in listed]
+        namer = Namer(self._server, self._database_oid)
+        describe = partial(_offered, namer, run.timeline, reverted_transactions(self._server))
+        lines = Lines(self._own, reading.findings, describe)
+        self._values = lines.values
+        commits.sort(key=lambda one: self._distance(one.time))
+        return lines.arrange(commits, near.unlisted, is_complete=self._is_complete)
+
+    def _read_within(self, record_filter: RecordFilter, run: Run, window_start: datetime) -> _Reading:
         parts = []
         everything = []
-        for span in self._spans(run):
+        self._commit_count = 0
+        for span in self._spans(run, record_filter.margin):
             commits = [one for one in self._commits(record_filter, run, span) if one.time > window_start]
             if commits:
                 parts.append(_Part(commits, span.stop))
                 everything += commits
         findings = self._read_rows(run, parts, everything)
-        namer = Namer(self._server, self._database_oid)
-        describe = partial(_offered, namer, run.timeline, reverted_transactions(self._server))
-        lines = Lines(self._own, findings, describe)
-        self._values = lines.values
-        everything.sort(key=lambda one: self._distance(one.time))
-        return lines.arrange(everything, record_filter.left_out, is_complete=self._is_complete)
+        findings.add_keys(everything)
+        script = Script(everything, self._own, findings, MARGIN)
+        return _Reading(everything, findings, script, record_filter.left_out)
 
-    def _spans(self, run: Run) -> list[range]:
+    def _reaches_edge(self, reading: _Reading, reach: timedelta) -> bool:
+        """Return whether the script may go on beyond the commits that were read."""
+        members = reading.script.members
+        distances = [self._distance(one.time) for one in reading.commits if one.lsn in members]
+        return self._is_complete and len(distances) > 1 and max(distances) > max(reach - MARGIN, MARGIN / 2)
+
+    def _spans(self, run: Run, margin: timedelta) -> list[range]:
         """Return the WAL with the commits near the selected ones. The hours between those need no reading."""
         periods: list[list[datetime]] = []
         for time in self._times:
-            if periods and time - MARGIN <= periods[-1][1]:
-                periods[-1][1] = time + MARGIN
+            if periods and time - margin <= periods[-1][1]:
+                periods[-1][1] = time + margin
             else:
-                periods.append([time - MARGIN, time + MARGIN])
+                periods.append([time - margin, time + margin])
         spans = []
         for since, until in periods:
             if found := span_of(self._server, run, since, until):
@@ -175,7 +210,8 @@ class NearbyReader:
                     break
                 kept = record_filter.apply(batch)
                 for commit in user_changes(reader.read(kept)) if kept.records else ():
-                    if commit.database_oid == self._database_oid and self._distance(commit.time) <= MARGIN:
+                    is_near = self._distance(commit.time) <= record_filter.margin
+                    if commit.database_oid == self._database_oid and is_near:
                         found.append(commit)
                         self._commit_count += 1
         return found
@@ -200,9 +236,8 @@ class NearbyReader:
             findings.printer = Printer(encoding, labels)
         changes = self._changes(run, parts, {file_key(self._database_oid, file) for file in readers})
         with closing(changes):
-            writes = list(self._writes(commits, changes, readers, findings.effects))
-        self._deleted_soon = dict(count_deleted_soon(writes, self._own))
-        findings.relations = find_relations(writes, self._own)
+            findings.writes = list(self._writes(commits, changes, readers, findings.effects))
+        findings.relations = find_relations(findings.writes, self._own)
         return findings
 
     def _changes(self, run: Run, parts: list[_Part], files: set[int]) -> Generator[LoggedChange, None, None]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from pgbr.postgres.wal import control_records as records
@@ -26,6 +26,9 @@ class RecordFilter:
     major: int
     left_out: int = 0
     _open: set[int] = field(default_factory=set)
+
+    def widened(self, margin: timedelta) -> RecordFilter:
+        return replace(self, margin=margin, left_out=0, _open=set())
 
     def apply(self, batch: Batch) -> Batch:
         batch = self._without_distant(batch)

@@ -1,0 +1,90 @@
+"""The list of a preview's rows, in which a user chooses those to leave out.
+
+A table's ID is eight hexadecimal digits. A row's ID adds the number that the row has in the files of
+`jobs.repair.engine.model.changes`, as in 3fa9c1d2-41. Neither contains a row value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+MAX_LISTED_ROWS = 10_000
+TABLE_OR_ROW_ID = re.compile(r"[0-9a-f]{8}(-[0-9]{1,18})?")
+
+
+@dataclass(frozen=True)
+class ListedRow:
+    """What the mistake, or one `transaction` of a set, did to a row. `kind` is among `KINDS`.
+
+    `values` are those before the change, or those of an inserted row. `written` has the new values of the
+    columns that an update changed. The row `is_left_out` by its own ID, or together with something else.
+    """
+
+    id: str
+    table: str
+    kind: str
+    key: list[str]
+    values: dict[str, str | None] = field(repr=False)
+    written: dict[str, str | None] = field(repr=False)
+    title: str = field(repr=False)
+    transaction: str = ""
+    is_left_out: bool = False
+
+    @property
+    def table_id(self) -> str:
+        return self.id.partition("-")[0]
+
+    @property
+    def changes(self) -> list[tuple[str, str | None, str | None]]:
+        """Each updated column with its old and its new value."""
+        return [(name, self.values[name], value) for name, value in self.written.items()]
+
+    @property
+    def identifying(self) -> dict[str, str | None]:
+        """The key of an updated row. Other rows, and those without a key, are known by all their values."""
+        names = self.key
+        if not (self.key and self.written):
+            names = [*self.key, *self.values]
+        return {name: self.values[name] for name in names if name in self.values.keys() - self.written.keys()}
+
+    @property
+    def texts(self) -> list[str]:
+        """All that a search looks at."""
+        texts = [self.title, self.table, self.transaction, *self.values.values(), *self.written.values()]
+        return [text for text in texts if text]
+
+
+@dataclass(frozen=True)
+class RowList:
+    """The first rows of each table. `unlisted` counts the others.
+
+    The stored changes are `separable` if they show exactly what each transaction of a set did.
+    """
+
+    rows: list[ListedRow] = field(default_factory=list, repr=False)
+    unlisted: int = 0
+    separable: bool = False
+
+    @property
+    def notice(self) -> str:
+        if not self.unlisted:
+            return ""
+        return (
+            f"Only {len(self.rows):,} of the {len(self.rows) + self.unlisted:,} rows are listed and "
+            "searched. Leave out others with a condition in `--where`, such as id<>42."
+        )
+
+    def as_dict(self) -> dict[str, Any]:
+        return vars(self) | {"rows": [vars(row) for row in self.rows]}
+
+    @classmethod
+    def from_dict(cls, values: dict[str, Any]) -> RowList:
+        return cls(**values | {"rows": [ListedRow(**row) for row in values["rows"]]})
+
+
+def transactions_among(ids: Iterable[str]) -> list[str]:
+    """Return those values of `Policy.leave_out` that name transactions."""
+    return [one for one in ids if not TABLE_OR_ROW_ID.fullmatch(one)]
