@@ -51,7 +51,7 @@ def _repeat_command(row: RestoreJob, copy_name: str) -> str:
     target = ["--before", str(record.before)]
     if record.at and not record.before:
         at = record.at
-        if len(row.repair_record.transactions) == 1:  # A revert brings back the rows from before its commit.
+        if len(row.repair_record.read_transactions) == 1:  # A revert has the rows from before its commit.
             at -= timedelta(microseconds=1)
         target = ["--at", at.isoformat()]
     server = recorded_server(record)

@@ -44,7 +44,7 @@ class RowChoice:
         self.search = data.get("search", "")
         is_same_search = self.search == data.get("searched", "")
         self._page = data.get("page", data.get("shown_page")) if is_same_search else None
-        earlier = data["left_out"].split() if "left_out" in data else self._repair.leave_out
+        earlier = data.get("left_out", "").split() if "left_out" in data else self._repair.leave_out
         ticked = set(data.getlist("revert"))
         unticked = dict.fromkeys([*earlier, *data.get("shown", "").split()])
         self.left_out = [one for one in unticked if one not in ticked]

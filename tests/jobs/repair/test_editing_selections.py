@@ -77,7 +77,7 @@ def items(page):
     return {plain(f"<{markup}"): value for value, markup in lines}
 
 
-def untick(client, page, *texts, **changes):
+def untick(client, page, /, *texts, **changes):
     ids = [value for line, value in items(page).items() if any(one in line for one in texts)]
     assert len(ids) == len(texts), items(page)
     return submit(client, page, revert=[one for one in fields(page)["revert"] if one not in ids], **changes)
@@ -123,22 +123,20 @@ def test_search_finds_no_secret_and_each_view_needs_the_rights_and_is_audited(re
     assert "api_key [secret 1] → [secret 2]" in text(rows)
     assert "no-store" in rows["Cache-Control"]
     assert views() == before + 1
-    api = client_for(shop.user, superuser=True)
+    api = client_for(shop.user)
     for search in ("hunter1", "leaked", "secret", "k"):
         assert items(submit(client, rows, search=search)) == {}
         assert reader.repairs.call("list_preview_rows", job, "--search", search).out == ""
         assert api.post(f"/repairs/{job}/rows", {"search": search}).json()["total"] == 0
     assert "hunter" not in rows.text + reader.repairs.call("list_preview_rows", job).out
     assert browser(other_user).get(address).status_code == 404
-    assert client_for(shop.user).post(f"/repairs/{job}/rows", {}).status_code in (403, 404)
+    assert client_for(shop.user, "operator").post(f"/repairs/{job}/rows", {}).status_code in (403, 404)
 
 
 def test_command_lists_and_leaves_out_rows_and_says_which_follow(repairs):
     shop = repairs.start(SHOP)
     first = repairs.repair(*each(shop.commit("DELETE FROM lines; DELETE FROM orders")), "--preview")
-    said = repairs.call(
-        "list_preview_rows", str(first.id), "--search", "order", "--offset", "70", "--limit", "2"
-    )
+    said = repairs.call("list_preview_rows", str(first.id), "--offset", "70", "--limit", "2")
     assert "--offset 72" in said.err
     order_id = said.out.splitlines()[1].split()[0]
     assert "Order 1" in said.out.splitlines()[1]

@@ -19,7 +19,7 @@ from jobs.repair.engine.model.row_list import transactions_among
 from jobs.repair.engine.planning import counters, groups
 from jobs.repair.engine.planning.selecting import keep_nothing, keep_rows
 from jobs.repair.engine.staging import sets
-from jobs.repair.engine.staging.staged import Staged, has_rows, number_list
+from jobs.repair.engine.staging.staged import Staged, describe_changes, has_rows, number_list
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import End, Reference, column_list, qualified, same_text
 from jobs.repair.engine.tables.key_columns import named_references
@@ -103,13 +103,15 @@ class LeftOut:
         """Make their changes those of the application. That splits no transaction, so no table is cut."""
         sets.doubt_unread(self._session, staged)
         own = f"FROM {staged.commits} WHERE {self.is_of_transactions} AND pgbr_origin <> 'unread'"
-        self._session.execute(f"""
-            UPDATE {staged.commits} SET pgbr_interleaved = true
-            WHERE pgbr_history IN (SELECT pgbr_history {own});
-            DELETE FROM {staged.interleaved} WHERE pgbr_n IN (SELECT pgbr_n {own})""")
-        was_cut = staged.is_cut
-        keep_rows(self._session, staged, f"({_all_numbers(staged)}) EXCEPT SELECT pgbr_n {own}")
-        staged.is_cut = was_cut
+        is_shared = f"pgbr_history IN (SELECT pgbr_history {own})"
+        self._session.execute(f"UPDATE {staged.commits} SET pgbr_interleaved = true WHERE {is_shared}")
+        tables = [staged.plan, staged.old, staged.new, staged.interleaved]
+        if staged.has_unselected:
+            tables.append(staged.unselected)
+        run_together(
+            self._session, [f"DELETE FROM {one} WHERE pgbr_n IN (SELECT pgbr_n {own})" for one in tables]
+        )
+        describe_changes(self._session, staged)
 
     def leave_rows(self) -> None:
         """Leave out the rows and tables. Call this after a set's changes are combined."""
