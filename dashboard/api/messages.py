@@ -45,6 +45,7 @@ REQUESTS = {
     "enqueue_repair": "POST repairs",
     "enqueue_repair --at": "POST repairs at",
     "list_jobs": "GET jobs",
+    "list_preview_rows": "POST repairs/{}/rows",
     "list_recovery_points": "GET pitr/servers/{}/points",
     "list_transactions": "GET pitr/servers/{}/transactions",
     "pitr_status": "GET pitr/servers",

@@ -22,7 +22,7 @@ from jobs.models import BackupJob, PitrServer
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server
 from jobs.repair.checks.permissions import download_skipped, find_repair, view_row_list, view_rows
-from jobs.repair.engine.model.row_list import MAX_LISTED_ROWS
+from jobs.repair.engine.model.row_list import MAX_LISTED_ROWS, ListedRow
 from jobs.repair.orders.order import REPAIR_FIELDS
 from jobs.requests import repair
 from jobs.requests.approval import check_order
@@ -151,22 +151,8 @@ class RowQuery(RequestBody):
     limit: int = Field(100, ge=1, le=MAX_LISTED_ROWS)
 
 
-class PreviewRow(BaseModel):
-    """What the mistake, or one transaction of a set, did to a row."""
-
-    id: str = Field(description="A value for `leave_out`. Its part before the dash is the table's ID.")
-    table: str
-    kind: Literal["deleted", "updated", "inserted"]
-    key: list[str] = Field(description="The columns that identify the row.")
-    values: dict[str, str | None] = Field(description="The old values, or those of an inserted row.")
-    written: dict[str, str | None] = Field(description="The values that an update changed them to.")
-    title: str
-    transaction: str = Field(description="In a set, the transaction that made the change.")
-    is_left_out: bool
-
-
 class PreviewRows(BaseModel):
-    rows: list[PreviewRow]
+    rows: list[ListedRow]
     total: int = Field(description="The number of listed rows that match.")
     unlisted: int = Field(description="The rows beyond the list's limit, which are not searched.")
 
@@ -200,7 +186,7 @@ def get_samples(request: HttpRequest, id: UUID) -> JsonResponse:
 
 
 @router.post("/repairs/{id}/rows", response=PreviewRows, url_name="list-repair-rows")
-def list_rows(request: HttpRequest, id: UUID, body: RowQuery) -> JsonResponse:
+def list_repair_rows(request: HttpRequest, id: UUID, body: RowQuery) -> JsonResponse:
     """List a preview's rows. Each view is audited. It is a POST, so that no log has the search in a URL."""
     user = caller(request)
     listed, found = view_row_list(find_repair(user, id), body.search, by=user)

@@ -163,7 +163,8 @@ def _format_nearby(view: JobView, nearby: Nearby, values: Sequence[NearbyValues]
         lines += [f"  If they belong to the mistake, add them with `{_adding(view, nearby.closest_ids)}`."]
     if nearby.alike:
         lines += ["  Other transactions made a similar change within seconds:"]
-        lines += [_format_nearby_line(line, values) for line in nearby.alike]
+        for line in nearby.alike:
+            lines.append(_format_nearby_line(line, values))
         lines += [f"  They are not reverted unless you add them with `{_adding(view, nearby.alike_ids)}`."]
     if further := nearby.further[:MAX_UNRELATED]:
         lines += ["  These ran within seconds too. To add one, repeat `--transaction`."]

@@ -6,19 +6,18 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from jobs.connections.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.pitr.recovery.processor import private_keys_of
-from jobs.pitr.transactions.summary import TransactionId
 from jobs.queue.job import Job
 from jobs.repair.checks import rules, same_transaction
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.engine.model.later_writes import without_wal
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
-from jobs.repair.engine.model.row_list import transactions_among
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import advice_for_rest, refuse_repeat, repaired_before, restored_since
 from jobs.repair.engine.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
@@ -102,10 +101,7 @@ class _Run(ChangeReader):
         session = lock.require_target_session()
         restored = self.control.retry_on_outage(partial(restored_since, self.row, session))
         order = self.order
-        named = [
-            text for selection in (order.selection, *order.added_selections) for text in selection.tables
-        ]
-        ids = order.source.ids if isinstance(order.source, Transactions) else ()
+        named = chain.from_iterable(one.tables for one in (order.selection, *order.added_selections))
         selector = StoredSelector(order.pending_selections, order.selection.columns)
         return replace(
             order.policy,
@@ -113,8 +109,8 @@ class _Run(ChangeReader):
             named_tables=tuple(named),
             selector=selector if order.pending_selections else None,
             can_adjust=rules.can_adjust(order.source),
-            first_xid=order.reverted_ids[0].xid if ids else None,
-            transactions={one.commit_lsn: str(one) for one in ids},
+            first_xid=order.reverted_ids[0].xid if order.read_ids else None,
+            transactions={one.commit_lsn: str(one) for one in order.read_ids},
             read_later=found.later_wal.read if found.later_wal else without_wal,
             includes_trigger_writes=order.source.is_exact,
         )
@@ -175,7 +171,7 @@ class _Run(ChangeReader):
 
     def _without_left_out(self, found: ReadChanges) -> ReadChanges:
         """Return the changes so that the transactions which are left out count as the application's."""
-        left_out = {TransactionId.parse(one).xid for one in transactions_among(self.order.policy.leave_out)}
+        left_out = {one.xid for one in set(self.order.read_ids).difference(self.order.reverted_ids)}
         if not left_out:
             return found
         changes = replace(found.changes, xids=[xid for xid in found.changes.xids if xid not in left_out])

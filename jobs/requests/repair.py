@@ -298,7 +298,7 @@ def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User)
 def build_with_transactions(row: RestoreJob, ids: str, keys: Sequence[str] = (), *, by: User) -> RepairOrder:
     """Return a preview of the job's transactions and of those with the comma-separated `ids`.
 
-    What the user has left out stays so. A selection does not, because it would leave out the added tables.
+    It keeps the job's exclusions. It has no selection, because that would leave out the added tables.
     """
     require_job_rights(row, by)
     order = recorded_order(row)

@@ -127,7 +127,11 @@ RESTORE, MIGRATION = "/admin/jobs/restorejob/{restore}", "/admin/jobs/migrationj
 UPLOAD, STORAGE = "/admin/jobs/upload/{upload}", "/admin/jobs/storage/{storage}"
 SCHEDULE = "/admin/schedules/schedule/{schedule}"
 TARGET = "/admin/jobs/notificationtarget/{target}"
-REPAIRS = ["/admin/jobs/repair/?backup={backup}", "/admin/jobs/repair/{restore}/apply/"]
+REPAIRS = [
+    "/admin/jobs/repair/?backup={backup}",
+    "/admin/jobs/repair/{restore}/apply/",
+    "/admin/jobs/repair/{restore}/rows/",
+]
 GUIDE = "/admin/jobs/restore/{database}/"
 NEW_DATABASE_ACTIONS = [
     f"{job}/{step}/" for job in (RESTORE, MIGRATION) for step in ("drop_copy", "switch_over")

@@ -27,7 +27,8 @@ class Command(UserCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        start, end = options["offset"], options["offset"] + options["limit"]
+        start = options["offset"]
+        end = start + options["limit"]
         if not 0 <= start < end:
             raise Refused("`--limit` must be at least 1, and `--offset` at least 0.")
         user = self.acting_user(options)
@@ -51,11 +52,15 @@ def _format_rows(rows: list[ListedRow]) -> list[str]:
     is_set = any(row.transaction for row in rows)
     lines = []
     for row in rows:
-        words = [f'"{row.title}"'] if row.title else []
-        words += [f"{name}={format_value(value)}" for name, value in row.identifying.items()]
-        words += [f"{name}: {format_value(old)} -> {format_value(new)}" for name, old, new in row.changes]
         ids = [row.id, row.transaction] if is_set else [row.id]
         change = f"{row.kind}, left out" if row.is_left_out else row.kind
-        lines.append([*ids, escape_controls(row.table), change, escape_controls("  ".join(words))])
+        lines.append([*ids, escape_controls(row.table), change, _describe(row)])
     head = ["ID", "TRANSACTION"] if is_set else ["ID"]
     return format_table([*head, "TABLE", "CHANGE", "ROW"], lines)
+
+
+def _describe(row: ListedRow) -> str:
+    words = [f'"{row.title}"'] if row.title else []
+    words += [f"{name}={format_value(value)}" for name, value in row.identifying.items()]
+    words += [f"{name}: {format_value(old)} -> {format_value(new)}" for name, old, new in row.changes]
+    return escape_controls("  ".join(words))

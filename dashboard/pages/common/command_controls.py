@@ -39,6 +39,7 @@ CONTROLS = {
     "enqueue_recovery": ("Recover to a time", "server"),
     "enqueue_repair --at": ("Repair rows", ""),
     "list_jobs": ("Jobs", ""),
+    "list_preview_rows": ("Choose rows", "job"),
     "list_recovery_points": ("Recovery points", "server"),
     "list_transactions": ("Large transactions", "server"),
     "pitr_status": ("Point-in-time recovery", ""),

@@ -6,7 +6,9 @@ The ticks last across pages and searches in a hidden field, until the user previ
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Collection
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 from django.core.paginator import Paginator
@@ -52,16 +54,13 @@ class RowChoice:
 
     def context(self, listed: RowList, found: list[ListedRow]) -> dict[str, Any]:
         """Return the template's context, given the rows that the search has found."""
-        rows_by_id = (
-            self._transactions(listed, found) if self._by_transaction else {one.id: [one] for one in found}
-        )
-        if self._ticks_all == "tick":
-            self.left_out = [one for one in self.left_out if one not in rows_by_id]
-        elif self._ticks_all == "untick":
-            self.left_out = list(dict.fromkeys([*self.left_out, *rows_by_id]))
+        rows_by_id = {one.id: [one] for one in found}
+        if self._by_transaction:
+            rows_by_id = self._transactions(listed, found)
+        self._tick_all(rows_by_id)
         page = Paginator(list(rows_by_id), PAGE_SIZE).get_page(self._page)
-        tables = {} if self._by_transaction else {one.table_id: short_name(one.table) for one in listed.rows}
-        if len(tables) == 1 and tables.keys().isdisjoint(self.left_out):
+        tables = {one.table_id: short_name(one.table) for one in listed.rows}
+        if self._by_transaction or (len(tables) == 1 and tables.keys().isdisjoint(self.left_out)):
             tables = {}
         return {
             "choice": self,
@@ -73,6 +72,12 @@ class RowChoice:
             "may_read_again": self._by_transaction and not listed.separable,
         }
 
+    def _tick_all(self, ids: Collection[str]) -> None:
+        if self._ticks_all == "tick":
+            self.left_out = [one for one in self.left_out if one not in ids]
+        elif self._ticks_all == "untick":
+            self.left_out = list(dict.fromkeys([*self.left_out, *ids]))
+
     def _transactions(self, listed: RowList, found: list[ListedRow]) -> dict[str, list[ListedRow]]:
         """Return the transactions in their order, each with its rows that were found."""
         rows = defaultdict(list)
@@ -82,9 +87,10 @@ class RowChoice:
         return {one: rows[one] for one in self._repair.read_transactions if rows[one] or not is_searched}
 
     def _items(self, rows_by_id: dict[str, list[ListedRow]]) -> list[Item]:
-        shown = [row for rows in rows_by_id.values() for row in rows[:ROWS_OF_TRANSACTION]]
+        shown = chain.from_iterable(rows[:ROWS_OF_TRANSACTION] for rows in rows_by_id.values())
         masked = {row.id: row for row in masked_rows(shown)}
-        previewed, left_out = set(self._repair.leave_out), set(self.left_out)
+        previewed = set(self._repair.leave_out)
+        left_out = set(self.left_out)
         items = []
         for item_id, rows in rows_by_id.items():
             first = [masked[row.id] for row in rows[:ROWS_OF_TRANSACTION]]

@@ -132,7 +132,8 @@ def _decided_order(request: HttpRequest, row: RestoreJob, keys: Sequence[str]) -
 @form_page
 def rows_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
     """List a preview's rows or transactions, and preview the ticked ones. No URL has the search's text."""
-    row, by = _find_job(request, job_id), current_user(request)
+    row = _find_job(request, job_id)
+    by = current_user(request)
     choice = RowChoice(row, request.POST, by_transaction="transactions" in request.GET)
     form = OptionalKeyForm(request, request.POST or None)
     if request.POST.get("step") == "preview" and form.is_valid():

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
@@ -159,7 +160,8 @@ def masked_rows(rows: Iterable[ListedRow]) -> list[ListedRow]:
     mask = SecretMask()
     masked = []
     for row in rows:
-        values, written = mask.values(row.table, row.values), mask.values(row.table, row.written)
+        values = mask.values(row.table, row.values)
+        written = mask.values(row.table, row.written)
         masked.append(replace(row, values=values, written=written, title=mask.text(row.title)))
     return masked
 
@@ -169,7 +171,8 @@ def _shows(row: ListedRow, wanted: str) -> bool:
     if not any(wanted in text.casefold() for text in row.texts):  # Masking every row would be slow.
         return False
     (masked,) = masked_rows([row])
-    return any(wanted in part.casefold() for text in masked.texts for part in PLACEHOLDER.split(text))
+    parts = chain.from_iterable(map(PLACEHOLDER.split, masked.texts))
+    return any(wanted in part.casefold() for part in parts)
 
 
 def download_skipped(row: RestoreJob, *, by: User) -> bytes:

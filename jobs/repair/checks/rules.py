@@ -34,15 +34,14 @@ def require_valid(order: RepairOrder) -> None:
 
 
 def _require_known_ids(order: RepairOrder) -> None:
-    source, left_out = order.source, order.policy.leave_out
-    ids = source.ids if isinstance(source, Transactions) else ()
-    if unknown := set(transactions_among(left_out)).difference(map(str, ids)):
+    left_out = order.policy.leave_out
+    if unknown := set(transactions_among(left_out)).difference(map(str, order.read_ids)):
         raise InvalidValue(
             "leave_out", f"`--leave-out` names no transaction of this repair: {format_names(unknown)}."
         )
-    if ids and not order.reverted_ids:
+    if order.read_ids and not order.reverted_ids:
         raise InvalidValue("leave_out", NOTHING_LEFT)
-    if left_out and not (source.is_exact or order.preview_id):
+    if left_out and not (order.source.is_exact or order.preview_id):
         raise InvalidValue(
             "leave_out",
             "The IDs in `--leave-out` fit only the preview that listed them. Preview without them, and then "

@@ -95,7 +95,8 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         lister.add(selected)
     _settle_rows(session, chosen.tables, policy, left)
     chosen.left_out += [staged.live.name for staged in selected if staged.is_cut]
-    chosen.warnings, chosen.risks = left.warnings, left.risks
+    chosen.warnings = left.warnings
+    chosen.risks = left.risks
     if lister:
         chosen.row_list = _row_list(lister, left, _are_separable(session, selected, changes, policy, left))
     return chosen

@@ -78,11 +78,14 @@ class RepairOrder:
         return list(self.added_selections)
 
     @property
+    def read_ids(self) -> Sequence[TransactionId]:
+        return self.source.ids if isinstance(self.source, Transactions) else ()
+
+    @property
     def reverted_ids(self) -> list[TransactionId]:
         """The source's transactions, without those that are left out."""
         left_out = set(self.policy.leave_out)
-        ids = self.source.ids if isinstance(self.source, Transactions) else ()
-        return [one for one in ids if str(one) not in left_out]
+        return [one for one in self.read_ids if str(one) not in left_out]
 
     @property
     def replays_unlocked(self) -> bool:

@@ -1,4 +1,4 @@
-"""What a preview has learned about sequences and keys, which takes a reading of all later WAL.
+"""A preview's facts about sequences and keys. Finding them takes a reading of all later WAL.
 
 An edit of its selection starts from these facts. They are not among the stored changes, because a repair and
 any other preview must find them again.

@@ -100,6 +100,7 @@ CASES: dict[str, list[Case]] = {
     "start_repair": [Case(OPERATORS, UNREACHABLE, body=REPAIR)],
     "apply_repair": [Case(OPERATORS, 409, "<preview>")],
     "get_repair_samples": [Case(OPERATORS, 200, "<preview>")],
+    "list_repair_rows": [Case(OPERATORS, 409, "<preview>")],
     "get_repair_skipped_rows": [Case(OPERATORS, 200, "<preview>")],
     "start_clone_repair": [Case(ADMINS, UNREACHABLE, body=CLONE_REPAIR, limited=403)],
     "get_clone_repair": [Case(OPERATORS, 200, "<clones>")],

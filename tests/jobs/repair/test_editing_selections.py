@@ -152,8 +152,8 @@ def test_ids_from_a_backup_fit_only_their_own_preview(backed_up):
     (row,) = api.post(f"/repairs/{first.id}/rows", {"search": f"{MARKER}-2"}).json()["rows"]
     options = {"leave_out": [row["id"]]}
     body = {"options": options, "confirm": backed_up.name}
-    anew = body | {"database": "shop", "backup": "latest:shop", "options": options | {"tables": ["orders"]}}
-    assert refusal(api.post("/repairs", anew))[2] == "options.leave_out"
+    fresh = body | {"database": "shop", "backup": "latest:shop", "options": options | {"tables": ["orders"]}}
+    assert refusal(api.post("/repairs", fresh))[2] == "options.leave_out"
     mistyped = api.post(f"/repairs/{first.id}/apply", {"options": {"leave_out": [MARKER]}})
     assert refusal(mistyped)[2] == "options.leave_out"
     assert MARKER not in mistyped.text

@@ -21,9 +21,7 @@ MAX_VALUES = 200_000  # Fewer rows of a wide table are listed.
 class RowLister:
     """Collects `rows`. `table_ids` are by the index of each table, and `transactions` by commit LSN."""
 
-    def __init__(
-        self, session: Session, table_ids: Mapping[int, str], transactions: Mapping[int, str]
-    ) -> None:
+    def __init__(self, session: Session, table_ids: Sequence[str], transactions: Mapping[int, str]) -> None:
         self.rows: list[ListedRow] = []
         self.unlisted = 0
         self._session = session
@@ -41,7 +39,7 @@ class RowLister:
             self.unlisted += count - len(result.rows)
 
     def _listed(self, staged: Staged, rows: list[Any]) -> Iterator[ListedRow]:
-        table, names = staged.live.name, staged.names
+        names = staged.names
         for number, commit, kind, values, new_values, differs, title in rows:
             written = {}
             if kind == "updated" and staged.changed:
@@ -52,7 +50,7 @@ class RowLister:
                         written[name] = value
             yield ListedRow(
                 f"{self._table_ids[staged.index]}-{number}",
-                table,
+                staged.live.name,
                 kind,
                 staged.live.key,
                 dict(zip(names, decode_values(values), strict=True)),
@@ -65,7 +63,8 @@ class RowLister:
 def _limits(tables: Sequence[Staged], counts: Sequence[int]) -> list[int]:
     """Share the room among the tables. What a small one does not need goes to the larger ones."""
     limits = [0] * len(tables)
-    rows, values = MAX_LISTED_ROWS, MAX_VALUES
+    rows = MAX_LISTED_ROWS
+    values = MAX_VALUES
     for done, place in enumerate(sorted(range(len(tables)), key=counts.__getitem__)):
         width = max(1, len(tables[place].names))
         limits[place] = min(counts[place], min(rows, values // width) // (len(tables) - done))

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Set
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
+from itertools import chain
 from typing import Any
 
 from pgbr.util.text import join_names, pluralize
@@ -30,7 +31,7 @@ EXPLANATIONS = {
     Relation.DELETED_PARENTS: "The selected deleted rows refer to at least one of these rows.",
     Relation.SAME_DELETED_ROWS: "At least one of these rows was then deleted.",
     Relation.REFERS_TO_DELETED: "At least one of these rows refers to a deleted row.",
-    Relation.IN_STEP: "They changed the rows that belong with those of this change, one after another.",
+    Relation.IN_STEP: "Each changed a parent or a child of the rows with this change.",
     Relation.SAME_ROWS: "The selected transactions also changed at least one of these rows.",
     Relation.REFERS_TO_CHANGED: "At least one of these rows refers to a changed row.",
 }
@@ -154,7 +155,7 @@ class Nearby:
 
     @property
     def alike_ids(self) -> list[str]:
-        return [one for line in self.alike for one in line.transactions]
+        return list(chain.from_iterable(line.transactions for line in self.alike))
 
     @property
     def further(self) -> list[NearbyLine]:

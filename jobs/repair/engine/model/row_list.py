@@ -17,7 +17,7 @@ TABLE_OR_ROW_ID = re.compile(r"[0-9a-f]{8}(-[0-9]{1,18})?")
 
 @dataclass(frozen=True)
 class ListedRow:
-    """What the mistake, or one `transaction` of a set, did to a row. `kind` is among `KINDS`.
+    """A row's change, which in a set is that of one `transaction`. `kind` is deleted, updated or inserted.
 
     `values` are those before the change, or those of an inserted row. `written` has the new values of the
     columns that an update changed. The row `is_left_out` by its own ID, or together with something else.
@@ -52,7 +52,7 @@ class ListedRow:
 
     @property
     def texts(self) -> list[str]:
-        """All that a search looks at."""
+        """The texts that a search compares."""
         texts = [self.title, self.table, self.transaction, *self.values.values(), *self.written.values()]
         return [text for text in texts if text]
 

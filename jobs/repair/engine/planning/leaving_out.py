@@ -11,7 +11,8 @@ import json
 import secrets
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import count
+from functools import cached_property
+from itertools import chain, count
 
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.repair.engine.model.changes import Changes, TableChanges
@@ -63,25 +64,31 @@ class LeftOut:
         self.warnings: list[str] = []
         self.risks: list[FoundRisk] = []
         self.row_ids: set[str] = set()
-        self.table_ids = {index: table_id(changes, table) for index, table in enumerate(changes.tables)}
+        self._changes = changes
         self._session = session
         self._tables = tables
         self.transactions = set(transactions_among(ids))
         self.commits = [TransactionId.parse(one).commit_lsn for one in self.transactions]
-        self._whole = set(ids).intersection(self.table_ids.values())
+        self._whole: set[str] = set()
         self._numbers: dict[str, list[int]] = defaultdict(list)
         self.parts: set[str] = set()
-        for one in set(ids).difference(self.transactions, self._whole):
+        for one in set(ids).difference(self.transactions):
             table, _, number = one.partition("-")
-            if number and table in self.table_ids.values():
+            if table not in self.table_ids:
+                self.parts.add(one)
+            elif number:
                 self._numbers[table].append(int(number))
             else:
-                self.parts.add(one)
+                self._whole.add(table)
         if unknown := self._unknown_ids():
             raise JobFailed(
                 f"`--leave-out` names nothing in this repair: {format_names(unknown)}. Take the IDs from the "
                 "list of this preview's rows."
             )
+
+    @cached_property
+    def table_ids(self) -> list[str]:
+        return [table_id(self._changes, table) for table in self._changes.tables]
 
     def _unknown_ids(self) -> set[str]:
         unknown = set(self.parts)
@@ -125,7 +132,7 @@ class LeftOut:
         with sets.hashed_joins(session):
             for number in count(1):
                 session.execute(f"ANALYZE {LEFT_OUT}")
-                rules = [rule for link in links for rule in _rules(*link, number)]
+                rules = chain.from_iterable(_rules(*link, number) for link in links)
                 if not any(result.rowcount for result in run_together(session, rules)):
                     break
             for link in links:
@@ -155,7 +162,8 @@ class LeftOut:
 
     def _remove(self, staged: Staged) -> str:
         """Remove a table's rows. Return a phrase that counts those which the user has not named, or ""."""
-        session, table = self._session, self.table_ids[staged.index]
+        session = self._session
+        table = self.table_ids[staged.index]
         own = f"{LEFT_OUT} WHERE pgbr_table = {staged.index}"
         if not (has_rows(session, own) or table in self._whole):
             return ""

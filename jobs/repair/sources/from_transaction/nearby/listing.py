@@ -146,7 +146,9 @@ class NearbyReader:
         for reached, reach in pairwise(MARGIN * factor for factor in REACHES):
             if not (self._reaches_edge(reading, reached) and (is_quiet or reading.script.is_in_order)):
                 break
-            reading = self._read_within(record_filter.widened(reach), run, window_start)
+            wider = self._read_within(record_filter.widened(reach), run, window_start)
+            if self._is_complete:  # Otherwise it may have ended before the nearest commits.
+                reading = wider
         reading.script.mark(reading.findings)
         listed = reading.script.members.union(one.lsn for one in near.commits)
         commits = [one for one in reading.commits if one.lsn in listed]

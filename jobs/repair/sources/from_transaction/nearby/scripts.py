@@ -34,9 +34,10 @@ class Script:
             self._writes[write.commit].append(write)
         alike, other_shapes = self._by_likeness(findings)
         repeated = _chained(commits, own, alike, max_gap)
-        writes = [write for write in findings.writes if other_shapes and write.commit in repeated]
-        self._by_row = _commits_by_row((write.commit, write.identities) for write in writes)
-        self._by_parent = _commits_by_row((write.commit, write.parents) for write in writes)
+        self._by_row: dict[Identity, set[int]] = defaultdict(set)
+        self._by_parent: dict[Identity, set[int]] = defaultdict(set)
+        if other_shapes:
+            self._index_rows(repeated)
         in_step: set[int] = set()
         for lsns in other_shapes:
             in_step |= self._in_step(lsns, repeated)
@@ -81,12 +82,23 @@ class Script:
                 self._computed |= lsns  # Its values follow from the old ones, as with a discount.
         return alike | self._computed, others
 
+    def _index_rows(self, lsns: set[int]) -> None:
+        """Note which of these commits changed each row, and which changed a child of it."""
+        for lsn in lsns:
+            for write in self._writes[lsn]:
+                for identity in write.identities:
+                    self._by_row[identity].add(lsn)
+                for identity in write.parents:
+                    self._by_parent[identity].add(lsn)
+
     def _in_step(self, candidates: set[int], repeated: set[int]) -> set[int]:
         """Return the candidates that changed the parents or the children of the `repeated` commits' rows.
 
         Normal use does that too, so it must concern several rows, and most commits or rows in their order.
         """
-        linked, shared, partners = set(), set(), set()
+        linked = set()
+        shared = set()
+        partners: set[int] = set()
         for lsn in candidates:
             for write in self._writes[lsn]:
                 for index, identities in ((self._by_parent, write.identities), (self._by_row, write.parents)):
@@ -109,14 +121,6 @@ class Script:
             return False
         rising = sum(earlier < later for earlier, later in pairwise(numbers))
         return rising >= SHARE_IN_ORDER * (len(numbers) - 1)
-
-
-def _commits_by_row(pairs: Iterable[tuple[int, frozenset[Identity]]]) -> dict[Identity, set[int]]:
-    found = defaultdict(set)
-    for lsn, identities in pairs:
-        for identity in identities:
-            found[identity].add(lsn)
-    return found
 
 
 def _chained(
