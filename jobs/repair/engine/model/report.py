@@ -14,6 +14,7 @@ from typing import Any
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.nearby import Nearby, NearbyValues
+from jobs.repair.engine.model.row_list import RowList
 from jobs.repair.engine.model.samples import Blocker, Sample
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.risks.found import FoundRisk
@@ -179,7 +180,8 @@ class RepairReport:
     `outline` has the tables with parents first. Earlier releases recorded none. `risks` can have several of
     one name.
 
-    Only `samples`, `blockers`, `common_values`, `notes`, `nearby_values` and `skipped` contain row values.
+    Only `samples`, `blockers`, `common_values`, `notes`, `nearby_values`, `row_list` and `skipped` contain
+    row values.
     """
 
     tables: list[TableReport]
@@ -211,6 +213,7 @@ class RepairReport:
     clearing: list[str] = field(default_factory=list)
     audit_rows: dict[str, int] = field(default_factory=dict)
     blockers: list[Blocker] = field(default_factory=list, repr=False)
+    row_list: RowList | None = field(default=None, repr=False, compare=False)
 
     @property
     def merged_risks(self) -> list[FoundRisk]:
@@ -314,7 +317,7 @@ class RepairReport:
 
     def as_dict(self) -> dict[str, Any]:
         """Return the counts as JSON, without warnings and samples."""
-        values = asdict(replace(self, skipped=[]))  # Those rows are too many to copy.
+        values = asdict(replace(self, skipped=[], row_list=None))  # Those rows are too many to copy.
         return {name: values[name] for name in RECORDED_FIELDS}
 
     @classmethod

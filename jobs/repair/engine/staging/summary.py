@@ -125,15 +125,16 @@ def _sample_query(staged: Staged, condition: str) -> str:
         order = "g.place, pgbr_n"
     if condition == HAS_CONFLICT:
         order = f"row_number() OVER (PARTITION BY pgbr_conflict ORDER BY {order}), pgbr_n"
+    is_another_row = f"p.pgbr_conflict = {sql.quote(REUSED_KEY)} AND o.pgbr_n IS NOT NULL"
     # An insert has no live row, but another row may have taken its key.
     return f"""
         SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
             CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,
-            CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
+            CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{differing(staged)}]::bool[] END,
             (SELECT {sample_values("l", names)} FROM {staged.rows} l
                 WHERE {live.same_key("l", "x") if live.key else current}),
             CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("n", names)} END,
-            {_title_values(staged)}, {_whole_values(staged, current)}
+            {title_values(staged, is_another_row)}, {_whole_values(staged, current)}
         FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
         LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
         LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n"""
@@ -145,7 +146,7 @@ def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
     changed = []
     if old:
         changed = [name for name, differ in zip(staged.changed, differs, strict=True) if differ]
-    title_column, title = _title(staged, titles)
+    title_column, title = choose_title(staged, titles)
     return Sample(
         staged.live.name,
         action,
@@ -162,18 +163,19 @@ def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
     )
 
 
-def _title_values(staged: Staged) -> str:
-    """Return SQL for an array of the texts by which people may know the row p: its own, then its parents'."""
+def title_values(staged: Staged, is_another_row: str = "false") -> str:
+    """Return SQL for an array of the texts by which people may know the row p: its own, then its parents'.
+
+    If p `is_another_row` that only took the key, the own texts are those of the old row o.
+    """
     own = []
     for name in map(quote_identifier, staged.titles):
-        # The plan has the live values of a row that only took the old one's key.
-        is_another_row = f"p.pgbr_conflict = {sql.quote(REUSED_KEY)} AND o.pgbr_n IS NOT NULL"
         own.append(f"format('%s', CASE WHEN {is_another_row} THEN o.{name} ELSE p.{name} END)")
     texts = [name_bytes(f"left({text}::text, {MAX_VALUE_CHARS})") for text in (*own, *staged.parent_titles)]
     return f"ARRAY[{', '.join(texts)}]::bytea[]"
 
 
-def _title(staged: Staged, values: Sequence[bytes | None]) -> tuple[str, str]:
+def choose_title(staged: Staged, values: Sequence[bytes | None]) -> tuple[str, str]:
     """Return the column of a row's title, which is "" for a parent's, and the title."""
     named = title_columns(tuple(staged.texts))
     for name, text in zip_longest(staged.titles, decode_values(values), fillvalue=""):
@@ -207,7 +209,8 @@ def _parts(staged: Staged, whole: Sequence[bytes | None] | None) -> Iterator[Val
             yield from changed_parts(name, Versions(*versions))
 
 
-def _differing(staged: Staged) -> str:
+def differing(staged: Staged) -> str:
+    """Return a list that says for each changed column whether the rows o and n differ in it."""
     return ", ".join(f"NOT {same_text('o', 'n', [name])}" for name in staged.changed)
 
 

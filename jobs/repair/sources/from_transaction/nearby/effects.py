@@ -14,7 +14,7 @@ from typing import NamedTuple
 from jobs.repair.decoding.catalog import Column
 from jobs.repair.engine.model.conventions import bookkeeping_of, title_columns
 from jobs.repair.engine.model.nearby import NearbyValues
-from jobs.repair.engine.model.report import MAX_SAMPLES, short_title
+from jobs.repair.engine.model.report import MAX_SAMPLES, readable_title, short_title
 from pgbr.postgres.wal.rows import WrongLayout, content_of, is_compressed, pointer_in, split_row
 
 BOOLEAN = 16  # the OIDs of built-in types
@@ -133,14 +133,14 @@ class Printer:
         found = NearbyValues(first_id)
         for one, datums in written.items():
             datum = next(iter(datums))
-            text = datum and self._text(one, datum)
-            if len(datums) == 1 and (datum is None or text is not None):
-                found.values[one.name] = text or (None if datum is None else "")
+            text = self._text(one, datum) if datum else None
+            if len(datums) == 1 and (datum is None or _is_plain(text)):
+                found.values[one.name] = text and short_title(text)
             elif len(datums) == 1 and datums == of_mistake.get(one):
                 found.as_selected.append(one.name)
         for effect in effects:
             for one, datum in effect.titles[:1]:
-                title = self._text(one, datum)
+                title = readable_title(self._text(one, datum) or "")
                 if title and title not in found.titles and len(found.titles) < MAX_SAMPLES:
                     found.titles.append(title)
         return found
@@ -149,12 +149,17 @@ class Printer:
         if one.type_oid in TEXTS:
             if self.encoding is None or pointer_in(datum) or is_compressed(datum):
                 return None
-            return short_title(content_of(datum).decode(self.encoding, "replace"))
+            return content_of(datum).decode(self.encoding, "replace")
         if one.type_oid == BOOLEAN:
             return "true" if datum[0] else "false"
         if one.type_oid in INTEGERS:
             return str(int.from_bytes(datum, "little", signed=True))
         return self.labels.get((one.type_oid, int.from_bytes(datum[:4], "little")))
+
+
+def _is_plain(text: str | None) -> bool:
+    """The start of a JSON object or of several lines would not show what has changed in it."""
+    return text is not None and "\n" not in text.strip() and not text.startswith("{")
 
 
 def changed_columns(effects: Iterable[Effect]) -> list[str]:
