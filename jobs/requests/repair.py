@@ -255,7 +255,9 @@ def build_apply(
         order = replace(order, previewed=_known_counts(report, earlier.groups, policy.groups))
     if isinstance(order.source, Transactions) and _needs_new_reading(row, policy, earlier):
         rules.require_valid(order)
-        fresh = RepairChoices(order.mode, order.selection, policy.as_dict(), order.flags, order.keys)
+        fresh = RepairChoices(
+            order.mode, order.selection, _for_new_reading(row, policy), order.flags, order.keys
+        )
         smaller = build_revert(
             order.source.server, order.database, fresh, row.repair_record.read_transactions, by=by
         )
@@ -264,6 +266,14 @@ def build_apply(
         earlier, groups=policy.groups, leave_out=policy.leave_out
     )
     return replace(order, edited_id=row.id) if is_edit and order.is_preview else order
+
+
+def _for_new_reading(row: RestoreJob, policy: Policy) -> dict[str, Any]:
+    """Return the choices for a preview that does not read the transactions which are left out."""
+    choices = policy.as_dict()
+    if transactions_among(policy.leave_out) and (listed := stored.load_row_list(row)):
+        choices["leave_out"] = listed.ids_after_reading_again(set(policy.leave_out))
+    return choices
 
 
 def _needs_new_reading(row: RestoreJob, policy: Policy, earlier: Policy) -> bool:
@@ -319,7 +329,7 @@ def build_with_transactions(row: RestoreJob, ids: str, keys: Sequence[str] = (),
     parts = {part.id for part in report.parts} if report else set()
     if order.policy.groups and parts.issuperset(order.policy.groups):
         left_out += sorted(parts.difference(order.policy.groups))
-    policy = replace(order.policy, groups=(), leave_out=tuple(left_out)).as_dict()
+    policy = _for_new_reading(row, replace(order.policy, groups=(), leave_out=tuple(left_out)))
     choices = RepairChoices(PREVIEW.mode, RepairSelection(()), policy, order.flags, keys)
     larger = build_revert(source.server, order.database, choices, [*map(str, source.ids), ids], by=by)
     return replace(larger, origin=stored.load_origin(row))

@@ -26,7 +26,7 @@ from jobs.repair.engine.explaining.cautions import (
     plan_risks,
 )
 from jobs.repair.engine.keys.key_sequences import positions_to_reach
-from jobs.repair.engine.merging.rows import merge_updates
+from jobs.repair.engine.merging.rows import merge_ahead
 from jobs.repair.engine.model.advice import PASSING, Advice
 from jobs.repair.engine.model.changes import Changes, TableChanges
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
@@ -228,7 +228,7 @@ def _positions_to_reach(
 
 def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> float:
     """Hold back the writers, and return the time at which that began."""
-    merge_updates(session, tables)  # Only the values that are written from now on are merged under the lock.
+    merge_ahead(session, tables)  # Only the values that are written from now on are merged under the lock.
     started = time.monotonic()
     live = [staged.live.table for staged in tables]
     altered = [staged.live.table.oid for staged in tables if staged.changes.dropped]

@@ -34,10 +34,12 @@ CHARGE = "UPDATE accounts SET balance = 70;"
         ("versions", "item_type text, item_id int, event text", "'Account', 41, 'update'", True),
         ("django_admin_log", "object_id text, action_flag int, message text",
             """'41', 2, '[{"changed": {}}]'""", True),
-        ("balance_history", "account_id int, kind text, amount int", "41, 'update', -30", False),
+        ("balance_history", "account_id int, kind text, amount int", "41, 'add', 500", False),
         ("account_log", "account_id int, kind text, fee numeric", "41, 'update', 1.5", False),
         ("audit_log", "action text, object_id int", "'update', 99", False),
         ("account_history", "account_id int, note text", "41, 'new terms'", False),
+        ("scheduled_changes", "account_id int, kind text", "41, 'delete'", False),
+        ("activities", "account_id int, subject text", "41, 'Call to update the contract'", False),
         ("outbox", "type text, payload jsonb", """'account.updated', '{"id": 41}'""", False),
     ],
     ids=[
@@ -45,9 +47,11 @@ CHARGE = "UPDATE accounts SET balance = 70;"
         "PaperTrail",
         "Django's admin",
         "a ledger",
-        "a ledger with another amount",
+        "a ledger with fractions",
         "a log of another row",
         "rows that name no action",
+        "a plan for later",
+        "a task",
         "messages that are still to be sent",
     ],
 )  # fmt: skip
@@ -71,6 +75,14 @@ def test_audit_row_that_refers_to_a_row_to_delete_goes_with_it(shop):
     changes = shop.mistake("INSERT INTO accounts VALUES (42, 0); INSERT INTO audit VALUES (1, 42, 'create')")
     shop.repair(changes, keep_audit_rows=True)
     assert shop.ask("SELECT uid FROM accounts UNION ALL SELECT uid FROM audit") == [41]
+
+
+def test_log_in_two_tables_is_reverted_whole(shop):
+    shop.run(f"""{ACCOUNTS} CREATE TABLE audit_requests (uid int PRIMARY KEY);
+        CREATE TABLE audit_changes (uid int PRIMARY KEY, request int REFERENCES audit_requests, op text)""")
+    logged = "INSERT INTO audit_requests VALUES (41); INSERT INTO audit_changes VALUES (1, 41, 'update')"
+    shop.repair(shop.mistake(CHARGE + logged), keep_audit_rows=True)
+    assert shop.ask("SELECT uid FROM audit_requests UNION ALL SELECT uid FROM audit_changes") == []
 
 
 def test_headline_names_the_thing_even_if_the_search_found_its_audit_row(shop):

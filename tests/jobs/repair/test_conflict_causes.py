@@ -66,6 +66,17 @@ def test_user_created_again_is_one_conflict_whose_transactions_can_be_added(read
     assert shop.run("SELECT seen FROM users WHERE name = 'mei'") == [9]
 
 
+@pytest.mark.slow
+def test_batch_job_that_also_wrote_the_row_in_the_way_is_not_offered(reader):
+    shop = reader.repairs.start(f"{FORUM}; INSERT INTO users (name) VALUES ('bo'), ('cy')")
+    mistake = shop.commit("DELETE FROM users WHERE name = 'ann'")
+    shop.run("INSERT INTO users (name, seen) VALUES ('ann', 0)")
+    shop.run("UPDATE users SET seen = seen + 100")
+    shown = plain(form_of(reader.preview(mistake)))
+    assert 'In the way: "ann"' in shown
+    assert "Also revert" not in shown
+
+
 def test_rows_above_an_edited_one_are_blocked_but_a_later_child_is_a_cause(shop):
     shop.run(FORUM)
     changes = shop.mistake("""INSERT INTO users VALUES (3, 'spam'), (4, 'eggs');

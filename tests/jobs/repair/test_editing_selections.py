@@ -272,3 +272,18 @@ def test_set_with_savepoints_is_read_again_without_the_transaction(repairs):
     done = repairs.repair("--apply", whole.id, f"--leave-out={second}")
     assert done.repair["transactions"] == [str(first)]
     assert shop.run(PLANS)[:2] == ["1 pro 1", "2 b 1"]
+
+
+def test_row_stays_left_out_if_its_transaction_is_too_and_another_is_added(reader):
+    repairs = reader.repairs
+    shop = repairs.start(PRODUCTS)
+    first = shop.commit("UPDATE products SET price = 0 WHERE id IN (1, 2)")
+    second = shop.commit("UPDATE products SET name = 'Renamed' WHERE id = 2")
+    third = shop.commit("UPDATE products SET price = 0 WHERE id = 3")
+    whole = repairs.repair(*each(first, second), "--preview")
+    (row,) = repairs.call("list_preview_rows", str(whole.id), "--search=renamed", "--json").objects
+    less = repairs.repair(f"--apply={whole.id}", f"--leave-out={row['id']},{second}", "--preview")
+
+    reader.apply(reader.press(reader.client.get(less.kind.url(less.pk)), add=str(third)))
+
+    assert shop.run(FREE) == [2]

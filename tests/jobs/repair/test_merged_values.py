@@ -14,6 +14,7 @@ from jobs.repair.engine.merging.values import merge_value
 from jobs.repair.engine.merging.versions import Versions
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.repair.engine.model.secret_values import SecretMask
+from jobs.runtime.risk_log import RiskStop
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
@@ -80,6 +81,8 @@ def test_value_is_merged(old, new, live, expected):
         pytest.param("a\nx\nx\nb", "a\nx\nb", "a\ny\nb", id="one of two equal lines"),
         pytest.param("a\nb\nc\nd", "a\nc\nd", "a\nc\nd\nb", id="a line that is back elsewhere"),
         pytest.param("a\nb\nc\nd", "a\nX\nb\nc\nd", "a\nb\nc\nd\nX", id="a wrong line that has moved"),
+        pytest.param("a\nb\nN=30\nc", "a\nb\nc", "N=60\na\nb\nc", id="a setting that was entered again"),
+        pytest.param('{"tv":1,"pen":1}', '{"pen":1}', '{"book":1}', id="an object that was replaced"),
         pytest.param("a\n", "", "\nb", id="an emptied text"),
         pytest.param("a:\n  b: 1\nc: 2\nd: 3", "c: 2\nd: 3", "c: 2\nd: 4", id="YAML"),
         pytest.param("<a>\n1\n<b/>\n2\n</a>", "<a>\n<b/>\n2\n</a>", "<a>\n<b/>\n3\n</a>", id="XML"),
@@ -138,6 +141,48 @@ def test_keeping_a_value_that_was_replaced_or_corrected_is_no_risk(shop, later):
     assert shop.repair(changes, keep_columns=("body",)).risks == []
 
 
+@pytest.mark.parametrize(
+    ("wrong", "later"),
+    [
+        ('{"members": [], "plan": 0}', '{"members": ["di"], "plan": 0}'),
+        (
+            '{"members": ["ann", "eve"], "plan": 0}',
+            '{"members": ["ann", "eve", "a", "b", "c", "d"], "plan": 0}',
+        ),
+        (None, '{"theme": 1}'),
+    ],
+)
+def test_keeping_json_that_still_lacks_or_has_a_member_is_reported(shop, wrong, later):
+    changes = edited(shop, "body jsonb", ['{"members": ["ann"], "plan": 1}'], [wrong], [later])
+    report = shop.repair(changes, merge_values=True, keep_columns=("body",))
+    assert [risk.name for risk in report.risks] == ["kept-mistake"]
+
+
+def test_text_is_not_merged_if_a_later_edit_has_rendered_its_mistake(shop):
+    old, wrong, later = (
+        "The old start\nmiddle\nend",
+        "The wrong start\nmiddle\nend",
+        "The wrong start\nmiddle\nnew",
+    )
+    values = [old, f"<p>{old}</p>"], [wrong, f"<p>{old}</p>"], [later, f"<p>{later}</p>"]
+    changes = edited(shop, "body text, html text", *values)
+    assert reasons(shop.preview(changes, merge_values=True)) == {("cards", "changed later in body"): 1}
+
+
+def test_repair_stops_if_a_trigger_computes_a_column_from_a_merged_value(shop):
+    shop.run("""CREATE TABLE items (uid int PRIMARY KEY, data jsonb, total int);
+        CREATE FUNCTION multiply() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            NEW.total := (NEW.data -> 'count')::int * (NEW.data -> 'price')::int; RETURN NEW; END $$;
+        CREATE TRIGGER multiply BEFORE INSERT OR UPDATE ON items FOR EACH ROW EXECUTE FUNCTION multiply();
+        INSERT INTO items VALUES (1, '{"count": 2, "price": 10}')""")
+    changes = shop.mistake("""UPDATE items SET data = data || '{"price": 0}'""")
+    shop.run("""UPDATE items SET data = data || '{"count": 3}'""")
+    before = shop.state()
+    with pytest.raises(RiskStop, match="merged values in 1 row"):
+        shop.repair(changes, merge_values=True)
+    assert shop.state() == before
+
+
 def test_result_that_is_too_long_for_its_column_is_a_conflict(shop):
     changes = edited(shop, "body varchar(9)", ["aaaa\nb\nc"], ["b\nc"], ["b\ncccc"])
     assert reasons(shop.preview(changes, merge_values=True)) == {("cards", "changed later in body"): 1}
@@ -165,8 +210,11 @@ def test_write_between_the_merge_and_the_lock_is_not_lost(shop, monkeypatch, key
 
 def test_parts_of_secrets_are_masked(shop):
     key = "-----BEGIN RSA PRIVATE KEY-----\nhunter{}\n-----END RSA PRIVATE KEY-----"
-    old, wrong = ([json.dumps({"smtp": {"password": {"now": f"hunter{n}"}}}), key.format(n)] for n in (1, 2))
-    changes = edited(shop, "body jsonb, pem text", old, wrong, wrong)
+    values = []
+    for number in (1, 2):
+        codes = {f"hunter{number}": f"hunter{number}"}
+        values.append([json.dumps({"smtp": {"password": codes}}), json.dumps(codes), key.format(number)])
+    changes = edited(shop, "body jsonb, backup_codes jsonb, pem text", *values, values[1])
     (sample,) = shop.preview(changes, merge_values=True).samples
     assert "hunter1" in repr(sample.parts)
     assert "hunter" not in repr(SecretMask().sample(sample).parts)

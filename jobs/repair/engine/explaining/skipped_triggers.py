@@ -107,6 +107,7 @@ class _Check:
         if reads_updates:
             yield from self._stale_columns(staged, trigger)
             yield from self._later_inputs(staged, trigger)
+            yield from self._merged_inputs(staged, trigger)
         if trigger.checked and (reads_updates or inserts or deletes):
             names = [table.name for table in trigger.checked]
             message = f"{trigger} checks rows against {format_names(names)}, but not the repaired ones."
@@ -182,6 +183,20 @@ class _Check:
             message = (
                 f"{trigger} computes {format_names(names)}. Later writes have changed its inputs in "
                 f"{pluralize(rows, 'row')} to repair, so the old results no longer fit."
+            )
+            yield FoundRisk("skipped-triggers", message, names, rows, remedy=RECOMPUTE)
+
+    def _merged_inputs(self, staged: Staged, trigger: Trigger) -> Iterator[FoundRisk]:
+        """Yield a risk if the trigger reads a merged value, for which it has never computed anything."""
+        inputs = staged.merges.columns & trigger.words
+        derived = [f"{staged.live.name}.{name}" for name in _meaningful(trigger.derived)]
+        names = list(dict.fromkeys([*derived, *_results(staged, trigger)]))
+        if not (inputs and names):
+            return
+        if rows := self._count(staged, staged.merges.condition):
+            message = (
+                f"{trigger} computes {format_names(names)} from {format_names(inputs)}, but not for the "
+                f"merged values in {pluralize(rows, 'row')}."
             )
             yield FoundRisk("skipped-triggers", message, names, rows, remedy=RECOMPUTE)
 

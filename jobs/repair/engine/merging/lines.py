@@ -6,6 +6,7 @@ of the mistake or that of a later write, but not both. Adjacent changes therefor
 
 from __future__ import annotations
 
+import re
 from collections import Counter, deque
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -17,6 +18,7 @@ from jobs.repair.engine.merging.versions import CannotMerge, Versions
 MAX_LINES = 10_000  # Aligning two versions takes a bit of memory for each pair of their lines.
 MAX_EDITS = 200  # between two versions
 MAX_RIVALS = 20  # A line with more equal ones nearby is taken to be ambiguous.
+SETTING = re.compile(r"\s*([\w.-]+)\s*[:;=](?!//)")  # as in TIMEOUT=30 and TEL;TYPE=cell:555
 CRLF = "\r\n"
 
 
@@ -91,9 +93,16 @@ def _line_ends(versions: Versions) -> list[str]:
 
 
 def _added(before: list[str], after: list[str]) -> set[str]:
-    """Return the lines that `after` has more often, without their indentation and apart from empty ones."""
-    added = Counter(map(str.strip, after)) - Counter(map(str.strip, before))
-    return set(added) - {""}
+    """Return the lines and the names of settings that `after` has more often, apart from empty lines."""
+    return set(_contents(after) - _contents(before)) - {""}
+
+
+def _contents(lines: list[str]) -> Counter[str]:
+    contents = Counter(map(str.strip, lines))
+    for line in lines:
+        if setting := SETTING.match(line):
+            contents[setting[1]] += 1
+    return contents
 
 
 def _certain_matches(base: Sequence[str], other: Sequence[str]) -> dict[int, int]:

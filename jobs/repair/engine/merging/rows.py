@@ -53,21 +53,24 @@ class _Result(NamedTuple):
     merged: str
 
 
+def merge_ahead(session: Session, tables: Sequence[Staged]) -> None:
+    """Merge before writers are held back, except where row security hides rows until then."""
+    merging = [staged for staged in tables if _examined_columns(staged)]
+    if merging:
+        restricted = catalog.restricted_tables(session, [staged.live.table for staged in merging])
+        merge_updates(session, [staged for staged in merging if staged.live.table not in restricted])
+
+
 def merge_updates(session: Session, tables: Sequence[Staged]) -> None:
     """Merge each update with its live row. It can be repeated, and then merges what was written since."""
     columns = []
     for staged in tables:
         columns += [(staged, column) for column in _examined_columns(staged)]
-    if not columns:
-        return
-    with catalog.seeing_all_rows(session, [staged.live.table for staged, _ in columns]):
-        probes = [f"SELECT count(*) FROM {_edited_rows(staged, column)}" for staged, column in columns]
-        for (staged, column), probe in zip(columns, run_together(session, probes), strict=True):
-            if probe.rows[0][0]:
-                selected = f"pgbr_n, pgbr_n, true, {_values(staged, column)}"
-                _merge_column(
-                    session, staged, column, f"SELECT {selected} FROM {_edited_rows(staged, column)}"
-                )
+    probes = [f"SELECT count(*) FROM {_edited_rows(staged, column)}" for staged, column in columns]
+    for (staged, column), probe in zip(columns, run_together(session, probes), strict=True):
+        if probe.rows[0][0]:
+            selected = f"pgbr_n, pgbr_n, true, {_values(staged, column)}"
+            _merge_column(session, staged, column, f"SELECT {selected} FROM {_edited_rows(staged, column)}")
 
 
 def merge_histories(session: Session, staged: Staged) -> None:
@@ -181,22 +184,22 @@ def _merge_history(staged: Staged, column: LiveColumn, changes: list[_Change]) -
         if not change.is_update or current == new:
             current = old
         elif old not in (new, current):
-            if old is None or new is None or current is None:
-                if column.name in staged.kept:
-                    continue
-                return []
-            merge = _merge(staged, column, change, Versions(old, new, current), live or "")
+            texts = Versions(old or "", new or "", current or "")
+            merge = Merge(texts.live, [texts])
+            if None not in (old, new, current):
+                merge = _merge(staged, column, change, texts, live or "")
             if merge.clashes and column.name not in staged.kept:
-                if merge.text != current:
+                if merge.text != texts.live:
                     staged.merges.partly.add(column.name)
                 return []
             if any(map(still_has_mistake, merge.clashes)):
                 staged.merges.still_wrong.setdefault(column.name, set()).add(row)
-            if merge.text != current or not merge.clashes:
-                results.append(_Result(change.number, current, merge.text))
-            current = merge.text
+            if merge.text != texts.live or not merge.clashes:
+                results.append(_Result(change.number, texts.live, merge.text))
+                current = merge.text
     if any(result.merged != result.live for result in results):
         staged.merges.rows.add(row)
+        staged.merges.columns.add(column.name)
     return results
 
 

@@ -7,6 +7,7 @@ import re
 from rapidfuzz.distance import Indel
 
 from jobs.repair.engine.merging import json_objects
+from jobs.repair.engine.merging.json_objects import Value
 from jobs.repair.engine.merging.lines import merge_lines
 from jobs.repair.engine.merging.versions import MAX_CHARS, CannotMerge, Merge, Versions
 
@@ -37,12 +38,20 @@ def _merge(versions: Versions) -> Merge:
         raise CannotMerge
     old, new, live = map(json_objects.parse, versions)
     if old and new and live:
+        if _is_replaced(new, live):
+            raise CannotMerge
         merge = json_objects.merge_json(old, new, live)
         before, _, after = versions.live.partition(live.text)
         return Merge(before + merge.text + after, merge.clashes)
     if old or new or live or any(map(_depends_on_its_whole, versions)):
         raise CannotMerge
     return Merge(merge_lines(versions), [])
+
+
+def _is_replaced(new: Value, live: Value) -> bool:
+    """Return whether an object has only other keys now, as that of another row with the same key would."""
+    has_keys = new.is_object and live.is_object and bool(new.parsed) and bool(live.parsed)
+    return has_keys and new.parsed.keys().isdisjoint(live.parsed)
 
 
 def _depends_on_its_whole(text: str) -> bool:
@@ -63,9 +72,14 @@ def _is_yaml(text: str) -> bool:
 def still_has_mistake(versions: Versions) -> bool:
     """Return whether the later write only edited the wrong value, instead of replacing or correcting it.
 
-    Its words are then mostly those of the wrong value, and closer to that than to the old one.
+    A text's words are then mostly those of the wrong value, and closer to that than to the old one. An
+    application adds to the array or object that it finds, so any member that is still lost or wrong counts.
     """
     old, new, live = (WORD.findall(text) for text in versions)
+    if versions.old.startswith(("[", "{")):
+        lost, wrong = set(old) - set(new), set(new) - set(old)
+        if lost.difference(live) or wrong.intersection(live):
+            return True
     if max(len(old), len(new), len(live)) > MAX_WORDS:
         return True
     is_edit = bool(new) and Indel.normalized_similarity(new, live) >= MIN_SIMILARITY

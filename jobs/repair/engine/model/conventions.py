@@ -92,9 +92,9 @@ MIGRATION_TABLES = frozenset({
 # A log's name has one of the first words and none of the others, as in django_admin_log, PaperTrail's
 # versions and Spatie's activity_log. Events, journals and revisions often are the data itself.
 LOG_NAME = re.compile(
-    r"audit|activit|history|historical|trail|(?<![a-z])logs?(?![a-z])|change(s|_?logs?)?$|^versions$"
+    r"audit|activit|history|historical|trail|(?<![a-z])logs?(?![a-z])|objectchange|changelog|^(changes|versions)$"
 )
-LEDGER_NAME = re.compile(r"ledger|outbox|queue|exchange")
+LEDGER_NAME = re.compile(r"ledger|outbox|queue")
 AUDIT_ACTIONS = frozenset({
     "add", "added", "change", "changed", "create", "created", "delete", "deleted", "destroy", "edit",
     "edited", "insert", "modified", "modify", "patch", "remove", "removed", "update", "updated",

@@ -7,7 +7,7 @@ A table's ID is eight hexadecimal digits. A row's ID adds the number that the ro
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -36,6 +36,11 @@ class ListedRow:
     @property
     def table_id(self) -> str:
         return self.id.partition("-")[0]
+
+    @property
+    def identity(self) -> tuple[str | None, ...]:
+        """The table and the key, which the changes of one row share."""
+        return self.table, *map(self.values.get, self.key)
 
     @property
     def changes(self) -> list[tuple[str, str | None, str | None]]:
@@ -76,6 +81,24 @@ class RowList:
             f"Only {len(self.rows):,} of the {len(self.rows) + self.unlisted:,} rows are listed and "
             "searched. Leave out others with a condition in `--where`, such as id<>42."
         )
+
+    def ids_after_reading_again(self, left_out: Set[str]) -> list[str]:
+        """Return the IDs that leave out the same once the transactions among them are no longer read."""
+        ids = dict.fromkeys(sorted(left_out))
+        identities = set()
+        for row in self.rows:
+            if row.transaction in left_out:
+                if row.id in ids and row.key:
+                    identities.add(row.identity)
+                ids.pop(row.id, None)
+                ids.pop(row.table_id, None)
+        for row in self.rows:
+            if row.transaction not in left_out:
+                if row.identity in identities:
+                    ids[row.id] = None
+                if row.table_id in left_out:
+                    ids[row.table_id] = None
+        return list(ids)
 
     def as_dict(self) -> dict[str, Any]:
         return vars(self) | {"rows": [vars(row) for row in self.rows]}

@@ -69,18 +69,19 @@ class SecretMask:
             return [self.value(sample.table, name, value) for name, value in pairs]
 
         old, written, current = masked(sample.old), masked(sample.written), masked(sample.current)
-        parts = [self._part(sample.table, part) for part in sample.parts]
+        parts = [self._part(part) for part in sample.parts if not holds_secret(sample.table, part.column)]
         title = self.text(sample.title)
         return replace(sample, old=old, written=written, current=current, title=title, parts=parts)
 
-    def _part(self, table: str, part: ValuePart) -> ValuePart:
-        """Mask a part as a secret if its column or one of the keys that lead to it has such a name."""
-        column = next((key for key in part.path if holds_secret("", key)), part.column)
-        is_secret = holds_secret(table, part.column)
-        texts = []
-        for text in (part.old, part.written, part.current):
-            texts.append(self._placeholder(text) if text and is_secret else self.value(table, column, text))
-        return ValuePart(part.column, list(map(self.text, part.path)), *texts)
+    def _part(self, part: ValuePart) -> ValuePart:
+        """Below a key with the name of a secret, the keys are secret too."""
+        path = []
+        for key in part.path:
+            path.append(self.text(key))
+            if holds_secret("", key):
+                break
+        texts = [self.value("", path[-1], text) for text in (part.old, part.written, part.current)]
+        return ValuePart(part.column, path, *texts)
 
     def _mask_member(self, member: re.Match[str]) -> str:
         name, value = member.groups()

@@ -35,15 +35,21 @@ Loader = Callable[[int, Part, str], None]
 
 @dataclass
 class Merges:
-    """The findings of `merging.rows`. `rows` are the numbers of the updates that it has merged.
+    """The findings of `merging.rows`. It has merged values of the `columns` in the updates numbered `rows`.
 
     In the `partly` mergeable columns, some keys of a value clash, and others could be reverted.
     `still_wrong` has, by column, the rows whose kept later value has the mistake.
     """
 
     rows: set[int] = field(default_factory=set)
+    columns: set[str] = field(default_factory=set)
     partly: set[str] = field(default_factory=set)
     still_wrong: dict[str, set[int]] = field(default_factory=dict)
+
+    @property
+    def condition(self) -> str:
+        """SQL for whether the row p is among the `rows`."""
+        return f"p.pgbr_n = ANY ('{{{','.join(map(str, self.rows))}}}'::bigint[])"
 
 
 @dataclass

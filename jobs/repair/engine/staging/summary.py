@@ -63,10 +63,9 @@ def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
 
 
 def _counting_query(staged: Staged) -> str:
-    merged = ",".join(map(str, staged.merges.rows))
     return f"""
         SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN {sql.quote(INTERLEAVED)} ELSE pgbr_conflict END,
-            pgbr_columns, count(*), count(*) FILTER (WHERE p.pgbr_n = ANY ('{{{merged}}}'::bigint[]))
+            pgbr_columns, count(*), count(*) FILTER (WHERE {staged.merges.condition})
         FROM {staged.plan} p FULL JOIN {staged.interleaved} m ON m.pgbr_n = p.pgbr_n
         GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""
 

@@ -6,6 +6,7 @@ A live row knows only the ID of its last writer. The WAL has that transaction's 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import closing
 from dataclasses import replace
@@ -37,7 +38,7 @@ def with_writers(blockers: list[Blocker], wal: LaterWal) -> list[Blocker]:
         except READ_ERRORS:
             wal.control.check()
         else:
-            known |= {_name(version): reader.transactions_of(version) for version in unknown}
+            known |= reader.transactions()
             path.write_text(json.dumps(known), encoding="ascii")
             wal.has_findings = True
     return [replace(blocker, transactions=_transactions(blocker, known)) for blocker in blockers]
@@ -62,6 +63,8 @@ class _WriterReader:
         self._major = source.server.major or 0
         self._own = set(wal.changes.xids)
         self._filenodes = {file_key(source.database_oid, one.filenode): one.filenode for one in wanted}
+        self._wanted = wanted
+        self._writes = Counter[int]()
         self._awaited = {version.xmin for version in wanted}
         self._writers: dict[tuple[int, str], tuple[int, ...]] = {}
         self._commits: dict[int, TransactionId | None] = {}
@@ -81,6 +84,7 @@ class _WriterReader:
         filenode = self._filenodes[file]
         self._commits.setdefault(xid, None)
         for old, new, _ in positions_in(lsn, kind, record, self._major):
+            self._writes[xid] += 1
             if new:
                 earlier = self._writers.get((filenode, old), ())
                 self._writers[filenode, new] = (*earlier[-MAX_WRITERS:], xid)
@@ -92,10 +96,17 @@ class _WriterReader:
             for written in self._commits.keys() & xids:
                 self._commits[written] = TransactionId(self._first.timeline, lsn, xids[0])
 
-    def transactions_of(self, version: RowVersion) -> list[str]:
-        """Return the unselected transactions since the mistake that wrote a row, or none if in doubt."""
-        xids = self._writers.get((version.filenode, version.ctid), ())
-        is_complete = 0 < len(xids) <= MAX_WRITERS and xids[-1] == version.xmin
-        if not (is_complete and self._commits[version.xmin]):
-            return []
-        return [str(self._commits[xid]) for xid in xids if self._commits[xid]]
+    def transactions(self) -> dict[str, list[str]]:
+        """Return for each wanted row the unselected transactions that wrote it, or none if in doubt."""
+        writers = {one: self._writers.get((one.filenode, one.ctid), ()) for one in self._wanted}
+        blocking_writes = Counter(chain(*writers.values()))
+        found: dict[str, list[str]] = {}
+        for version, xids in writers.items():
+            later = [xid for xid in xids if self._commits[xid]]
+            is_known = later[-1:] == [version.xmin] and len(xids) <= MAX_WRITERS
+            # Reverting a batch job for the sake of one of its rows would lose the others.
+            is_batch = any(self._writes[xid] > 2 * blocking_writes[xid] for xid in later)
+            found[_name(version)] = []
+            if is_known and not is_batch:
+                found[_name(version)] = [str(self._commits[xid]) for xid in later]
+        return found

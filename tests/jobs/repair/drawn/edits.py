@@ -43,7 +43,9 @@ def draw_json(random):
         second = [(path, random.choice([one for one in candidates if one not in (before, value)]))]
     states = [_edited(old, edits) for edits in ([], mistake, mistake + first, mistake + first + second)]
     texts = [_json_text(state, layout) for state in (*states, _edited(old, first + second))]
-    return Case(texts[0], texts[1], texts[2:4], texts[4], must_conflict)
+    # A value that has lost all its keys was replaced rather than edited.
+    is_replaced = any(states[1] and state and not states[1].keys() & state.keys() for state in states[2:])
+    return Case(texts[0], texts[1], texts[2:4], texts[4], must_conflict, is_replaced)
 
 
 def _draw_object(random, depth):
