@@ -223,7 +223,8 @@ _ROWS = (
     Risk(
         "skipped-conflicts",
         Effect.UNFINISHED,
-        "The repair left out rows with conflicts. `--skip-conflicts` accepts this.",
+        "A repair left out rows with conflicts, which `--skip-conflicts` accepts. Or a dropped table came "
+        "back without the rows whose parents are gone.",
         "Check the skipped rows, and correct those that are still wrong.",
     ),
     Risk(
@@ -271,7 +272,7 @@ _ROWS = (
     Risk(
         "incomplete-column",
         Effect.UNFINISHED,
-        "A dropped column came back without one of its constraints, indexes or privileges.",
+        "A dropped column or table came back without one of its constraints, indexes or privileges.",
         "Remove the cause, and run the statement yourself.",
     ),
 )

@@ -26,6 +26,7 @@ NAMED_IN_FUNCTIONS = frozenset({"TYPE", "DOMAIN", "FUNCTION", "AGGREGATE", "SEQU
 # Missing prerequisites of these kinds are created too. Tables are only created when they are selected.
 CREATED_IF_NEEDED = VIEWS | NAMED_IN_FUNCTIONS | {"SCHEMA", "EXTENSION"}
 NEVER_CREATED_IF_NEEDED = TABLES | {"PUBLICATION"}
+CALLERS = frozenset({"TABLE", "DEFAULT", "TRIGGER"})  # These draw numbers for new rows.
 INDEXES = frozenset({"INDEX", "CONSTRAINT"})
 # Rows and sequence positions do not go through the scripts that create objects.
 DATA_KINDS = frozenset({"TABLE DATA", "SEQUENCE SET"})
@@ -114,6 +115,7 @@ class MissingObjects:
                 self._nameable[entry.schema, entry.name.partition("(")[0].lower()].append(entry.dump_id)
             for dump_id in self._dependencies(entry):
                 self._dependents[dump_id].append(entry)
+        self._lost_sequences = [one for one in toc.entries if one.kind == "SEQUENCE" and target.lacks(one)]
         self._chosen: set[int] = set()
         self._skipped: dict[Entry, str] = {}
 
@@ -194,11 +196,51 @@ class MissingObjects:
 
     def _needed_ids(self, entry: Entry) -> list[int]:
         """PostgreSQL does not record what a function's body needs, so look for the names in its schema."""
-        needed = list(entry.depends_on)
+        if entry.kind == "SEQUENCE" and (entry.schema, entry.name) not in self._relations.identities:
+            # It can return without the table that owned it.
+            return [one for one in entry.depends_on if one not in self._relations.of]
+        needed = [*entry.depends_on, *self._named_in(entry)]
+        if entry.kind in CALLERS and self._lost_sequences:
+            needed += self._called_sequences(entry)
+        return needed
+
+    def _named_in(self, entry: Entry) -> list[int]:
+        named = []
         if entry.kind == "FUNCTION":
             for word in sorted(set(re.findall(r"\w+", entry.definition.lower()))):
-                needed += self._nameable.get((entry.schema, word), [])
-        return needed
+                named += self._nameable.get((entry.schema, word), [])
+        return named
+
+    def _called_sequences(self, entry: Entry) -> list[int]:
+        """Return the missing sequences that an entry or its functions name, as in nextval('s'::text)."""
+        callers = [entry]
+        for caller in callers:  # The list grows.
+            for dump_id in (*caller.depends_on, *self._named_in(caller)):
+                called = self._toc.by_id.get(dump_id)
+                if called and called.kind == "FUNCTION" and called not in callers:
+                    callers.append(called)
+        text = " ".join(one.definition for one in callers if "nextval" in one.definition.lower())
+        found = []
+        for sequence in self._lost_sequences:
+            is_visible = sequence.schema in (entry.schema, "public") or _mentions(text, sequence.schema)
+            is_identity = (sequence.schema, sequence.name) in self._relations.identities
+            if is_visible and not is_identity and _mentions(text, sequence.name):
+                found.append(sequence.dump_id)
+        return found
+
+    def unattached_sequences(self, schemas: Collection[str]) -> list[Entry]:
+        """Return the missing sequences that no table owns or uses. An application calls those itself."""
+        found = []
+        for entry in self._lost_sequences:
+            is_used = any(one.kind in CALLERS for one in self._dependents[entry.dump_id])
+            is_attached = is_used or (entry.schema, entry.name) in self._relations.table
+            if (
+                entry.schema in schemas
+                and not is_attached
+                and not self._obstacle(entry, is_prerequisite=True)
+            ):
+                found.append(entry)
+        return found
 
     def _obstacle(self, entry: Entry, *, is_prerequisite: bool) -> str:
         if is_prerequisite and (entry.kind in NEVER_CREATED_IF_NEEDED or entry.dump_id not in self._allowed):
@@ -225,6 +267,9 @@ class MissingObjects:
             return not self._chosen.isdisjoint(entry.depends_on)
         if entry.kind == "DEFAULT ACL":  # It returns with its schema.
             return entry.owner not in self._foreign and not self._chosen.isdisjoint(entry.depends_on)
+        if entry.kind == "SEQUENCE OWNED BY" and entry.dump_id in self._chosen:
+            owner = self._relations.table.get((entry.schema, entry.name), ("", ""))
+            return self._relations.defined.get(owner) in self._chosen or self._target.has(RELATION, *owner)
         if entry.kind == "INDEX ATTACH":
             return (entry.schema, entry.name) in indexes and parent_index(entry) in indexes
         return entry.dump_id in self._chosen
@@ -250,6 +295,10 @@ class MissingObjects:
     def _has_parent(self, attach: Entry) -> bool:
         parent = self._relations.parent.get((attach.schema, attach.name))
         return parent is not None and self._target.has(RELATION, *parent)
+
+
+def _mentions(text: str, name: str) -> bool:
+    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text, re.IGNORECASE) is not None
 
 
 def _without(entries: Iterable[Entry], others: Iterable[Entry]) -> list[Entry]:

@@ -289,6 +289,9 @@ class _Planner:
         """
         objects = self._missing_objects()
         missing = self._missing_relations()
+        if self._own_entries():
+            schemas = {entry.schema for entry in missing if entry.kind == "TABLE"}
+            missing += [entry for entry in objects.unattached_sequences(schemas) if entry not in missing]
         existing_tables = [self.definitions[key] for key in self.live]
         everything = objects.plan_recreation(missing, existing_tables)
         if self.flags.clean:

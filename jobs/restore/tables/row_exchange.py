@@ -19,6 +19,7 @@ from jobs.restore.tables import move_rows
 from jobs.restore.tables.later_definitions import lost_definition_risks, read_definitions
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.moved_rows import doubled_row_risks, lost_partition_risks
+from jobs.restore.tables.orphans import PostponedKeys
 from jobs.restore.tables.reused_keys import Link, reused_key_risks, rewound_sequences
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.risk_log import RiskLog
@@ -29,7 +30,7 @@ from jobs.target.tables.foreign_keys import ForeignKey
 from jobs.target.tables.journal import Journal, RestoredTable, Step
 from jobs.target.tables.queries import Table
 from jobs.target.tables.subscribers import subscriber_risks
-from jobs.target.tables.transaction import LockTimeout, Transaction
+from jobs.target.tables.transaction import LockTimeout, Rewrite, Transaction
 from jobs.target.tables.triggers import refuse_during_repack
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import column_differences
@@ -206,7 +207,7 @@ class _Switch:
             ):
                 emptied = self._exchange_rows(keys, family)
             if self.restoring and self.old.after_rows.script:
-                self._create(self.old.after_rows)
+                self._complete_created(risks)
             exchanged = self._with_previous_rows()
             risks.add(*doubled_row_risks(self.session, exchanged))
             risks.add(*lost_partition_risks(self.old.filled, [live for live, _ in exchanged]))
@@ -303,8 +304,18 @@ class _Switch:
         elif self.old.before_rows.script:
             self._create(self.old.before_rows)
 
-    def _create(self, step: Step) -> None:
-        self.transaction.create(step.script, reset=self.old.reset_privileges)
+    def _complete_created(self, risks: RiskLog) -> None:
+        """Create the objects that come after the rows, with the foreign keys last."""
+        keys = PostponedKeys(
+            self.session, self.new, lambda tables: suspended(self.session, tables, TRIGGERS, RULES)
+        )
+        self._create(self.old.after_rows, keys.postpone)
+        created = queries.find_tables(self.session, self.old.created)
+        with suspended(self.session, created, FORCED_ROW_SECURITY):
+            risks.add(*keys.add(created))
+
+    def _create(self, step: Step, rewrite: Rewrite = bytes) -> None:
+        self.transaction.create(step.script, rewrite, reset=self.old.reset_privileges)
         add_exclusions(self.session, self.old.exclusions)
 
     def _load_rows(self, fixed: dict[RelationKey, ForeignKey]) -> None:

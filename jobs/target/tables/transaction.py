@@ -29,7 +29,7 @@ SET array_nulls = on; SET client_min_messages = warning; SET CONSTRAINTS ALL IMM
 """
 NO_LOCK_TIMEOUT = re.compile(rb"SET lock_timeout = 0")
 
-Rewrite = Callable[[bytes], bytes]
+Rewrite = Callable[[bytes], bytes | None]
 
 
 class LockTimeout(JobFailed):
@@ -80,10 +80,10 @@ class Transaction:
         loader.run(script, before_commit=lambda: None)
         self.session.execute(SETTINGS)
 
-    def create(self, script: bytes, *, reset: bool) -> None:
+    def create(self, script: bytes, rewrite: Rewrite = bytes, *, reset: bool) -> None:
         """Run a script that creates objects. With `reset`, they do not get the default privileges."""
         removed = default_privileges.suspend(self.session) if reset else []
-        self.run([script])
+        self.run([script], rewrite)
         default_privileges.resume(self.session, removed)
 
     def commit(self) -> None:
