@@ -105,6 +105,9 @@ class KeyHistory:
         files = filenodes_of(session, [live.table.oid])
         if {self.log.deleters[file] for file in files if file in self.log.deleters} <= set(xids):
             return False
+        # The insert may be in WAL that was not read.
+        if self.log.is_complete and not self.log.has_insert_after_delete(files):
+            return False
         is_later = f"age(l.xmin) < age('{min(xids)}'::xid)" if xids else "true"
         return _has_live_row(session, live, key, numbers, is_later)
 

@@ -25,12 +25,13 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.wal.control_records import COMMITS, read_ending
-from pgbr.postgres.wal.heap import DELETE
+from pgbr.postgres.wal.heap import DELETE, INSERT, MULTI_INSERT, NEW_PAGE
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.sequences import Start, starts_since
 from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
 from pgbr.storage.base import StoreError
 
+INSERTS = frozenset({INSERT, MULTI_INSERT, INSERT | NEW_PAGE, MULTI_INSERT | NEW_PAGE})
 MAX_WAL_BYTES = 4 * 2**30  # This much WAL is searched for sequences that went back.
 EARLIER_WAL_BYTES = 32 * 2**20  # It starts before the source's time, as setval() acts before its commit.
 SEQUENCE_FILES = "SELECT unnest(ARRAY[oid, relfilenode])::bigint FROM pg_class WHERE relkind = 'S'"
@@ -58,6 +59,7 @@ class SequenceLog:
     It `is_complete` if it covers the time from the source until now. That is not known if the source
     `is_backup`, which can be older than the WAL. It `reaches_back` if a recovery window began before the
     source. `deleters` has by filenode the last transaction that deleted a row since then.
+    `first_deletes` and `last_inserts` have by filenode the positions of those records.
     """
 
     is_backup: bool
@@ -66,6 +68,8 @@ class SequenceLog:
     error: str = ""
     reaches_back: bool = False
     deleters: dict[int, int] = field(default_factory=dict)
+    first_deletes: dict[int, int] = field(default_factory=dict)
+    last_inserts: dict[int, int] = field(default_factory=dict)
 
     def read(
         self, server: PitrServer, since: datetime, database_oid: int, keys: Sequence[str], control: JobControl
@@ -86,22 +90,32 @@ class SequenceLog:
         self, batches: Iterator[Batch], since: datetime, major: int, database_oid: int
     ) -> Iterator[Batch]:
         deleters: dict[int, int] = {}
+        first_deletes: dict[int, int] = {}
+        last_inserts: dict[int, int] = {}
         is_reached = False
         for batch in batches:
             with parsing(batch):
-                for _, start, length, xid, kind, file in batch.records:
+                for lsn, start, length, xid, kind, file in batch.records:
                     if kind == DELETE:
                         deleters[file] = xid
+                        first_deletes.setdefault(file, lsn)
+                    elif kind in INSERTS:
+                        last_inserts[file] = lsn
                     elif not is_reached and kind in COMMITS:
                         ending = read_ending(batch.data[start : start + length], xid, kind, major)
                         is_reached = ending.time > since
                         if not is_reached:
                             deleters = {key: one for key, one in deleters.items() if one not in ending.xids}
             yield batch
-        for file, xid in deleters.items():
-            database, filenode = split_file_key(file)
-            if database == database_oid:
-                self.deleters[filenode] = xid
+        self.deleters = _by_filenode(deleters, database_oid)
+        self.first_deletes = _by_filenode(first_deletes, database_oid)
+        self.last_inserts = _by_filenode(last_inserts, database_oid)
+
+    def has_insert_after_delete(self, filenodes: Sequence[int]) -> bool:
+        """Return whether a new row can have taken the key of a deleted one, given a table's files."""
+        deletes = [self.first_deletes[file] for file in filenodes if file in self.first_deletes]
+        inserts = [self.last_inserts[file] for file in filenodes if file in self.last_inserts]
+        return bool(deletes and inserts) and min(deletes) < max(inserts)
 
     def _batches(
         self, server: PitrServer, since: datetime, keys: Sequence[str], control: JobControl
@@ -207,6 +221,15 @@ class SequenceLog:
         if not first.is_called or first.following is None:  # An unused sequence has run into nothing.
             return False
         return first.following > first.value + key.margin
+
+
+def _by_filenode(by_file: dict[int, int], database_oid: int) -> dict[int, int]:
+    found = {}
+    for file, value in by_file.items():
+        database, filenode = split_file_key(file)
+        if database == database_oid:
+            found[filenode] = value
+    return found
 
 
 def _set_backs_in(starts: Sequence[Start], key: SequenceColumn) -> Iterator[SetBack]:

@@ -29,6 +29,7 @@ NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
 MAX_ROWS_READ = 10_000  # to judge a column, while writers may be waiting
 PERIOD = "^20[0-9]{2}([-/][0-9]+){0,2}$"  # as in 2026, 2026/27 or 2026-01-31
 # The sequences (s) that the columns (a) of some tables and their partitions own, or use in defaults (d).
+# PostgreSQL records no dependency for a name in a text, as in nextval('s'::text).
 COLUMN_SEQUENCES = """
 FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
 LATERAL (
@@ -36,6 +37,13 @@ LATERAL (
         = ('pg_class'::regclass, 'pg_class'::regclass, a.attrelid, a.attnum)
     UNION SELECT refobjid FROM pg_depend
     WHERE (classid, objid, refclassid) = ('pg_attrdef'::regclass, d.oid, 'pg_class'::regclass)
+    UNION SELECT named.oid FROM
+        substring(pg_get_expr(d.adbin, d.adrelid) FROM '^nextval[(][(]''([^'']+)''::text') AS typed,
+        LATERAL (SELECT seqrelid FROM pg_sequence WHERE typed IS NOT NULL OFFSET 0) AS sequences
+        JOIN pg_class named ON named.oid = seqrelid
+    WHERE typed = concat(named.relnamespace::regnamespace, '.', quote_ident(named.relname))
+    OR typed = quote_ident(named.relname)
+        AND named.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = a.attrelid)
 ) AS used (oid) JOIN pg_class s USING (oid) JOIN pg_namespace n ON n.oid = s.relnamespace
 JOIN pg_sequence q ON q.seqrelid = s.oid
 WHERE a.attrelid IN (
@@ -44,7 +52,8 @@ AND a.attnum > 0
 """
 # Without a default, a trigger may change the sequence's numbers.
 IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
-    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(][^()]*[)]$', a.attidentity <> ''))"""
+    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(]([^()]*|[(]''[^()]*[)]::regclass)[)]$',
+        a.attidentity <> ''))"""
 COLUMNS = f"""
 SELECT n.nspname::text, s.relname::text, a.attname::text, bool_or({IS_PLAIN}),
     COALESCE(max(pg_get_expr(d.adbin, d.adrelid)), ''), s.oid::bigint, s.relfilenode::bigint, seqincrement,
