@@ -155,7 +155,7 @@ def _check_tables(
     warnings: Sequence[Finding] = ()
     if isinstance(order.source, Transactions):
         tables = order.source.changed_tables
-        refuse_dropped_columns(inside, order.source)
+        refuse_dropped_columns(order.source)
     elif isinstance(order.source, OldState) and not stored.find_changes(row):
         tables, warnings = check_selection(inside, order, order.source, stop, by=by)
     return [*warnings, *check_spelling(inside, order, tables), *check_ownership(inside, facts, order, tables)]

@@ -42,10 +42,6 @@ from pgbr.util.text import pluralize
 
 SHOWN_OF_EACH_KIND = 5
 CRITERIA = ("table", "since", "until", "min_rows")
-DROP_REMEDY = (
-    "A revert is refused unless the transaction also created the dropped tables again. Otherwise click "
-    "Restore on the database's page."
-)
 
 
 @dataclass(frozen=True)
@@ -53,8 +49,8 @@ class TransactionRow:
     """A transaction or a run, and the URLs of its repairs, which it has only if a window contains it.
 
     `revertible` has the transactions that can be selected. One of pgbr's own has its job's Undo instead.
-    `columns` has a URL for each dropped column, unless all exist again, and `rewritten` for each rewritten
-    table. `reverted_url` leads to the repair that has reverted it.
+    `columns` has a URL for each dropped column, unless a revert does more, and `rewritten` for each
+    rewritten table. `reverted_url` leads to the repair that has reverted it.
     """
 
     run: TransactionRun
@@ -81,9 +77,7 @@ class TransactionRow:
         notes = self.run.warnings
         if self.rewritten:
             notes.append(f"{REWRITE_REMEDY}.")
-        if self.revert_url and self.run.first.dropped_tables:
-            notes.append(DROP_REMEDY)
-        if self.revert_url and (self.run.first.dropped_columns or self.rewritten):
+        if self.revert_url and self.rewritten:
             notes.append(DEFINITIONS_STAY)
         if 0 < len(self.revertible) < len(self.run.transactions):
             notes.append(
@@ -173,7 +167,7 @@ def _single_row(server: PitrServer, run: TransactionRun) -> TransactionRow:
         (column, url(**source, table=name_pattern(column.schema, column.table), column=column.column))
         for column in each.dropped_columns
     ]
-    if has_columns_again(server, each):
+    if each.rows or has_columns_again(server, each):
         columns = []
     rewritten = [
         (table, url(**source, table=name_pattern(table.schema, table.table))) for table in each.rewritten

@@ -29,6 +29,7 @@ from jobs.target.text_formats import MONETARY
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import decode_name, name_bytes
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed
+from pgbr.postgres.client.programs.process import spawn
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import MissingRows, find_missing_rows
 from pgbr.postgres.dumpfiles.archive.toc import Toc
@@ -86,6 +87,22 @@ def dump_database(
         control.check()
         message = f'The recovered database "{name}" could not be dumped. {error}'
         raise JobFailed(explain_failure(recovered.server, message), log=getattr(error, "log", "")) from error
+
+
+def dump_definitions(recovered: Recovered, name: str, folder: Path, control: JobControl) -> BackupFile:
+    """Dump only the definitions of a database, with money in the locale C. Raise `PgToolsError`."""
+    folder.mkdir(exist_ok=True)
+    flags = replace(DUMP_FLAGS, schema_only=True)
+    source = inspect_source(recovered.login.replace_database(name), flags, folder, APPLICATION_NAME, control)
+    path = folder / "definitions.dump"
+    environment = source.environment(folder, APPLICATION_NAME)
+    environment["PGOPTIONS"] = f"{environment.get('PGOPTIONS', '')} -c lc_monetary=C"
+    options = ["--schema-only", "--format=custom", "--encoding=UTF8", f"--file={path}"]
+    child = spawn([str(source.toolset.tool("pg_dump")), *options], environment, cwd=folder, stdout=False)
+    with child, control.kill_on_stop(child.kill):
+        child.check()
+    store = LocalStore(folder, name="the worker's temporary directory")
+    return BackupFile(store, path.name, path.stat().st_size, "", {}, recovered=True)
 
 
 def _dump(

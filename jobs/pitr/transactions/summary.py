@@ -16,7 +16,7 @@ PUBLIC_ID = re.compile(r"(\d{1,9})-([0-9A-F]{1,15})-(\d{1,10})", re.ASCII | re.I
 VERBS = {"deleted": "from", "updated": "in", "inserted": "into"}
 NAMED_TABLES = 3  # for each verb of a summary
 REWRITE_REMEDY = "If a column's new type lost data, change the type back, then repair the column"
-DEFINITIONS_STAY = "A revert takes back only changes to rows. Definitions stay as they are."
+DEFINITIONS_STAY = "A revert takes back only drops and changes to rows. Other definitions stay as they are."
 
 
 @dataclass(frozen=True)

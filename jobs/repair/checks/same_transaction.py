@@ -5,7 +5,6 @@ For example, an application that lets its users define fields also deletes the f
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import replace
 from datetime import timedelta
 
@@ -14,8 +13,6 @@ from jobs.pitr.transactions.summary import Transaction
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES
 from jobs.repair.orders.order import RepairOrder
 from jobs.repair.orders.source import OldState, Period
-from jobs.times import format_time
-from pgbr.postgres.dumpfiles.patterns import name_pattern
 
 
 def row_changes_of(transaction: Transaction) -> Transaction | None:
@@ -39,11 +36,7 @@ def left_rows_warnings(order: RepairOrder) -> list[str]:
     rest = row_changes_of(Transaction.from_row(row))
     if rest is None:
         return []
-    times = ["--at", format_time(rest.just_before), "--until", format_time(rest.time)]
-    options = shlex.join(
-        [*times, "--table", *(name_pattern(each.schema, each.table) for each in rest.tables)]
-    )
     return [
         f"The transaction that dropped the column also {rest.summary}. This repair does not take that back. "
-        f"If it was part of the mistake, preview another repair with `{options}`."
+        f"To take back both, revert the transaction {rest.id}."
     ]

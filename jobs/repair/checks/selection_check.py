@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterable, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from django.contrib.auth.models import User
 
@@ -35,7 +35,6 @@ from pgbr.postgres.dump.missing_rows import find_missing_rows
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.introspect.live_tables import list_tables
-from pgbr.util.text import join_names
 
 
 def check_selection(
@@ -105,21 +104,14 @@ def check_spelling(session: Session, order: RepairOrder, keys: Sequence[Relation
     return [Finding("warn", text.removesuffix(".")) for text in dict.fromkeys(remarks.warnings)]
 
 
-def refuse_dropped_columns(session: Session, source: Transactions) -> None:
-    """Refuse a transaction that dropped a column, unless the table has one of that name again."""
-    at = source.first_commit_at
-    for dropped in source.dropped_columns:
-        with read_only_transaction(session):
-            tables = queries.find_tables(session, [(dropped.schema, dropped.table)])
-            names = [column.name for table in tables for column in catalog.describe(session, table).columns]
-        if dropped.column and dropped.column not in names:
-            options = bring_back_options(source.dropped_columns, at - timedelta(microseconds=1))
-            raise InvalidValue(
-                "transaction",
-                f"The transaction {source.ids[0]} cannot be reverted, because it {source.summary}. "
-                f"Bring the columns back with {join_names(options)} instead. To revert only its other "
-                f"changes, use `--until {shlex.quote(format_time(at))}` in place of `--column`.",
-            )
+def refuse_dropped_columns(source: Transactions) -> None:
+    """Refuse a set whose first transaction dropped a column."""
+    if source.dropped_columns and len(source.ids) > 1:
+        raise InvalidValue(
+            "transaction",
+            f"The transaction {source.ids[0]} dropped a column, so it can be reverted only on its own. "
+            "Revert the later ones first.",
+        )
 
 
 def bring_back_options(dropped: Iterable[DroppedColumn], just_before: datetime) -> list[str]:

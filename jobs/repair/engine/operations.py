@@ -36,6 +36,7 @@ from jobs.repair.engine.planning import (
 )
 from jobs.repair.engine.planning.conflicts import MAX_ROUNDS
 from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.staging.dropped import all_references
 from jobs.repair.engine.staging.fit import Hints
 from jobs.repair.engine.staging.fit_check import fit_warnings, require_fit
 from jobs.repair.engine.staging.loading import stage
@@ -50,14 +51,14 @@ from jobs.repair.engine.steps import (
     undo_schema,
     with_samples,
 )
-from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.links import read_links
 from jobs.repair.engine.tables.search_path import explaining_errors
-from jobs.repair.engine.writing import columns
+from jobs.repair.engine.writing import columns, objects
 from jobs.repair.engine.writing.locks import lock_out_writers
 from jobs.repair.engine.writing.rows import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
 from jobs.repair.engine.writing.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlocked
+from jobs.restore.tables.later_definitions import read_definitions
 from jobs.risks.found import FoundRisk
 from jobs.runtime.risk_log import RiskLog
 from jobs.target.tables import journal as journals
@@ -118,9 +119,10 @@ def reverse_changes(
     load = partial(load_undo_rows, session, journal, earlier)
     with explaining_errors(session):
         session.execute(SETTINGS)
-        tables = [
-            stage(session, index, table, load, Hints(is_undo=True)) for index, table in enumerate(earlier)
-        ]
+        tables = []
+        for index, table in enumerate(earlier):
+            changes = replace(table, objects=[]) if journal.is_restored else table  # Only a Redo creates.
+            tables.append(stage(session, index, changes, load, Hints(is_undo=True)))
         for staged, adjusted in zip(tables, state.get("adjusted", ()), strict=False):
             staged.adjusted = [staged.fit.renamed.get(name, name) for name in adjusted]
         for staged, kept_columns in zip(tables, state.get("kept", ()), strict=False):
@@ -141,6 +143,7 @@ def reverse_changes(
         positions = sequences.furthest_positions(session, journal.sequences)
         following = replace(journal, sequences=positions, generation=journal.generation + 1)
         if journal.is_restored:
+            objects.unlink(session, earlier)
             for staged in tables:
                 columns.allow_nulls(session, staged)
         with planned(session, tables, policy) as (references, report):
@@ -160,11 +163,17 @@ def reverse_changes(
             if journal.is_restored:
                 for staged in tables:
                     report.warnings.extend(columns.drop_emptied(session, staged, journal.definitions))
+        # The tables to drop must exist while their sequences are looked up.
+        recreated = objects.keys_of(earlier, "SEQUENCE")
+        to_reach = positions_to_reach(session, tables, positions, issued=positions, restarted=recreated)
+        if journal.is_restored:
+            report.warnings.extend(objects.drop_created(session, earlier, tables, journal.definitions or {}))
         drop_undo_rows(session, journal, len(earlier))
-        kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
+        for index, before in enumerate(earlier):
+            kept[index] = replace(kept[index], dropped=before.dropped, objects=before.objects)
         report = _recorded(report, risks)
         saved, _ = _save(session, following, tables, kept, _timed(report, started), policy)
-        sequences.advance(session, positions_to_reach(session, tables, positions, issued=positions))
+        sequences.advance(session, to_reach)
         return saved
 
 
@@ -227,11 +236,9 @@ def _positions_to_reach(
 def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> float:
     """Hold back the writers, and return the time at which that began."""
     started = time.monotonic()
-    live = [staged.live.table for staged in tables]
+    oids = [staged.live.table.oid for staged in tables]
     altered = [staged.live.table.oid for staged in tables if staged.changes.dropped]
-    lock_out_writers(
-        session, [one.oid for one in live], catalog.references(session, live), flags.lock_timeout, altered
-    )
+    lock_out_writers(session, oids, all_references(session, tables), flags.lock_timeout, altered)
     return started
 
 
@@ -277,7 +284,8 @@ def _write(
     kept = write_rows(session, tables, references, report, journal, is_locked=is_locked)
     for staged in tables:
         report.risks.extend(columns.complete_added(session, staged))
-    return kept
+    report.risks.extend(objects.complete(session, tables))
+    return [replace(one, objects=staged.created) for one, staged in zip(kept, tables, strict=True)]
 
 
 def _save(
@@ -304,5 +312,7 @@ def _save(
     for staged in tables:
         for column in staged.missing:
             definitions = (definitions or {}) | columns.read_definitions(session, staged, column.name)
+    if any(staged.is_created for staged in tables):
+        definitions = (definitions or {}) | read_definitions(session, objects.keys_of(kept, "TABLE"))
     journal = replace(journal, repair=state, definitions=definitions)
     return journal, journals.save(session, journal)

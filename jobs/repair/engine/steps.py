@@ -33,7 +33,7 @@ from jobs.repair.engine.planning.conflicts import MAX_ROUNDS, find_conflicts, fi
 from jobs.repair.engine.planning.matching import matching_statements
 from jobs.repair.engine.planning.partition_moves import mark_moved
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.engine.staging import edits, later_columns, summary
+from jobs.repair.engine.staging import dropped, edits, later_columns, summary
 from jobs.repair.engine.staging.fit_check import fit_warnings, type_notes
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
@@ -69,6 +69,7 @@ def prepare_planning(session: Session, tables: Sequence[Staged]) -> None:
     """Find out all that the plan needs and that depends on no live row, so that writers need not wait."""
     skipped_triggers.find_triggers(session, tables)
     for staged in tables:
+        dropped.find_future_references(session, staged)
         later_columns.find_first_values(session, staged)
         later_columns.fill_defaults(session, staged)
         violations.generate_for_inserts(session, staged)
@@ -95,7 +96,7 @@ def planned(
 ) -> Iterator[tuple[list[Reference], RepairReport]]:
     """Plan the changes, and yield the foreign keys and the counts. The owner sees all rows in the block."""
     live = [staged.live.table for staged in tables]
-    references = catalog.references(session, live)
+    references = dropped.all_references(session, tables)
     with catalog.seeing_all_rows(session, live):
         statements: list[str] = []
         for staged in tables:
@@ -112,7 +113,8 @@ def planned(
         counters.mark_partly_back(session, tables, references)
         find_conflicts(session, tables, references, max_rounds)
         report = summary.count_rows(session, tables)
-        for staged, counts in zip(tables, report.tables, strict=True):
+        for index, staged in enumerate(tables):
+            counts = report.tables[index] = replace(report.tables[index], is_created=staged.is_created)
             if staged.distrusts_keys and counts.conflicts:
                 report.doubted.append(counts.name)
         advice_facts.add_column_facts(tables, references, report, can_adjust=policy.can_adjust)

@@ -21,6 +21,7 @@ from jobs.queue.job import Job
 from jobs.repair.engine.tables.search_path import explaining_errors
 from jobs.repair.keys.key_history import KeyHistory
 from jobs.repair.orders.order import RepairOrder
+from jobs.repair.sources.from_backup.added_again import recorded_drops, with_added_again
 from jobs.repair.sources.from_backup.batches import BatchReader
 from jobs.repair.sources.from_backup.comparison import Comparison, compare
 from jobs.repair.sources.from_backup.dumped_tables import DumpedTables
@@ -134,6 +135,7 @@ class SourceReader:
         control: JobControl,
     ) -> None:
         self._job = job
+        self._order = order
         self._selection = order.selection
         self._keys = order.keys
         self._history = history
@@ -162,6 +164,9 @@ class SourceReader:
                     comparison = compare(
                         transaction.session, plan, reader, folder, self._history, self._control
                     )
+        if plan.restores_columns:
+            drops = self._control.retry_on_outage(partial(recorded_drops, self._order))
+            comparison.changes.tables[:] = [with_added_again(table, drops) for table in plan.tables]
         return _saved(comparison, opened.loader.warnings, map_columns)
 
     def between(self, start: Origin, end: Origin | None = None, *, map_columns: Sequence[str]) -> Comparison:

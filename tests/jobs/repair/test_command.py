@@ -131,7 +131,7 @@ def test_transaction_of_another_database_is_refused_with_advice_that_works(strea
     assert call("enqueue_repair", "other", "--into", "shop", "--transaction", mistake, "--yes").code == 0
 
 
-def test_role_that_cannot_write_and_a_dropped_column_are_refused_before_a_replay(streamed, call):
+def test_role_that_cannot_write_is_refused_before_a_replay_and_a_dropped_column_is_quoted(streamed, call):
     at = streamed.store().isoformat()
     revert = ("--transaction", streamed.mistake("DELETE FROM visits; DELETE FROM orders WHERE id = 1"))
     streamed.admin("CREATE ROLE boss; ALTER TABLE orders OWNER TO boss")
@@ -157,7 +157,6 @@ def test_role_that_cannot_write_and_a_dropped_column_are_refused_before_a_replay
     options = re.search(r"bring back with `(.*)`", call("list_transactions", "shop").out)[1]
     assert shlex.split(options)[2:] == ["--table", '"Sales"."it\'s"', "--column", '"E mail"']
     assert parse_time(shlex.split(options)[1]) == drop.just_before
-    assert f"`{options}`" in refused(*revert)
 
 
 def test_confirmation_stops_waiting_for_its_preview_when_the_last_worker_is_gone(

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 import tempfile
 from pathlib import Path
 
@@ -88,14 +87,15 @@ def test_lossy_change_of_a_type_is_refused_with_a_remedy_that_works(repairs):
     assert shop.run(ROWS) == before
 
 
-def test_other_rows_of_a_transaction_that_dropped_a_column_are_reverted_as_advised(repairs):
+def test_transaction_that_dropped_a_column_is_reverted_whole_but_only_on_its_own(repairs):
     shop = repairs.start(SHOP)
-    before = shop.run(ROWS)
+    before, notes = shop.run(ROWS), shop.run("SELECT note FROM users ORDER BY id")
     transaction = shop.commit("ALTER TABLE users DROP note; UPDATE users SET name = ''")
-    refusal = " ".join(repairs.enqueue(*each(transaction)).err.split())
-    start, end = (re.search(pattern, refusal)[1] for pattern in (r"`(--at .*?) --column", r"`(--until .*?)`"))
-    assert "note" in " ".join(repairs.repair(*shlex.split(f"{start} {end}")).warnings)
+    later = shop.commit("UPDATE users SET name = name WHERE id = 1")
+    assert "only on its own" in " ".join(repairs.enqueue(*each(transaction, later)).err.split())
+    repairs.repair(*each(transaction))
     assert shop.run(ROWS) == before
+    assert shop.run("SELECT note FROM users ORDER BY id") == notes
 
 
 def test_later_rename_is_followed_by_a_stored_revert_and_mapped_for_a_time(repairs):

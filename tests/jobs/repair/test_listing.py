@@ -103,7 +103,6 @@ def test_truncation_and_column_that_was_added_again_are_offered_for_a_revert(str
     page = search_page(streamed)
     assert "Revert: truncated visits" in page
     assert "Revert: dropped column note of orders" in page
-    assert "A revert takes back only changes to rows." in page
 
 
 def test_preview_is_listed_as_a_preview_and_its_log_has_no_fatal_line(streamed, call, monkeypatch):

@@ -79,8 +79,10 @@ def test_refusals_that_the_wal_shows_come_before_the_replay(shop, no_replay):
 @pytest.mark.parametrize(
     ("statements", "message"),
     [
-        (f"{DELETE}; ALTER TABLE orders DROP note", "dropped the column note of public.orders.*--until"),
-        (f"{DELETE}; DROP TABLE notes", "dropped the table public.notes.* recover`"),
+        (
+            "ALTER TABLE orders DROP note; ALTER TABLE orders RENAME TO sales",
+            "dropped note of public.sales, which it renamed.*--until",
+        ),
         (
             "ALTER TABLE orders ADD added int; UPDATE drafts SET id = 1; DROP TRIGGER protect ON orders",
             "no changed rows",
@@ -88,7 +90,7 @@ def test_refusals_that_the_wal_shows_come_before_the_replay(shop, no_replay):
         (f"{DELETE}; SELECT lo_from_bytea(0, 'x')", "wrote large objects"),
         ("INSERT INTO drafts VALUES (1); DELETE FROM drafts", "no changed rows"),
     ],
-    ids=["column", "table", "definitions", "large_object", "nothing"],
+    ids=["column", "definitions", "large_object", "nothing"],
 )
 def test_refusals_that_only_the_recovered_catalogs_show(shop, statements, message):
     shop.admin("VACUUM FULL pg_largeobject, pg_largeobject_metadata")

@@ -68,13 +68,33 @@ class DroppedColumn:
 
 
 @dataclass(frozen=True)
+class DroppedObject:
+    """A table to create again, or an object that was dropped with a table or a column.
+
+    `kind`, `schema` and `name` are those of its entry in a dump, and `place` is its position there. Some
+    kinds, such as a privilege, cannot be looked up, and return if an object that they are `part_of` does.
+    One that `is_early` is needed to plan the rows, and one that `is_own` belongs to the dropped table.
+    """
+
+    place: int
+    kind: str
+    schema: str
+    name: str
+    sql: str
+    drop: str
+    part_of: list[int]
+    is_early: bool
+    is_own: bool
+
+
+@dataclass(frozen=True)
 class TableChanges:
     """The description of one table's files. The rows of a partition belong to the root of its tree.
 
     With `whole_rows`, `columns` are all that the table had. Otherwise they include its key. Other columns of
     the live table keep their values or get their defaults. If `oid` is set, it identifies the table instead
     of `key`, and the partitions with the OIDs `partitions` must still be attached. `columns` includes
-    `dropped`.
+    `dropped`. `objects` are created if the table or one of the `dropped` columns is missing.
     """
 
     key: RelationKey
@@ -83,6 +103,7 @@ class TableChanges:
     oid: int = 0
     partitions: list[int] = field(default_factory=list)
     dropped: list[DroppedColumn] = field(default_factory=list)
+    objects: list[DroppedObject] = field(default_factory=list)
 
     @property
     def is_compared(self) -> bool:
@@ -95,6 +116,7 @@ class TableChanges:
             "key": tuple(values["key"]),
             "columns": [ChangedColumn(**column) for column in values["columns"]],
             "dropped": [DroppedColumn(**column) for column in values["dropped"]],
+            "objects": [DroppedObject(**one) for one in values.get("objects", [])],
         }
         return cls(**values | parsed)
 

@@ -18,6 +18,7 @@ class TableReport:
     unchanged: int = 0
     conflicts: int = 0
     added_columns: list[str] = field(default_factory=list)
+    is_created: bool = False
 
     def __str__(self) -> str:
         return self.describe(is_preview=False)
@@ -27,9 +28,11 @@ class TableReport:
         counts = {"inserted": self.inserted, "updated": self.updated, "deleted": self.deleted}
         parts = [f"{pluralize(count, 'row')} {would}{verb}" for verb, count in counts.items() if count]
         parts += [f"the column {name} {would}added" for name in self.added_columns]
+        if self.is_created:
+            parts.append(f"the table {would}created")
         already = f" ({pluralize(self.unchanged, 'row')} already back)" if self.unchanged else ""
         return f"{self.name}: {', '.join(parts) or 'no changes'}{already}"
 
     @property
     def has_changes(self) -> bool:
-        return bool(self.inserted or self.updated or self.deleted or self.added_columns)
+        return bool(self.inserted or self.updated or self.deleted or self.added_columns or self.is_created)

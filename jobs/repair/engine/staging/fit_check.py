@@ -37,6 +37,7 @@ def require_fit(session: Session, staged: Staged) -> None:
 
 def fit_warnings(staged: Staged) -> Iterator[str]:
     table = staged.live.name
+    yield from staged.remarks
     for old, new in staged.fit.renamed.items():
         if new in _written(staged):
             yield f'The earlier values of "{old}" go into the column "{new}" of {table}.'

@@ -25,17 +25,24 @@ def find_first_values(session: Session, staged: Staged) -> None:
     """Set `staged.first_values`, which show whether a row to delete was edited in a later column."""
     if not (staged.has_deletes and staged.later_columns):
         return
-    oids = [table.oid for table in queries.with_partitions(session, [staged.live.table])]
     for column in staged.later_columns:
-        stored, was_rewritten = stored_defaults(session, oids, column.name)
-        if stored:
-            staged.first_values[column.name] = stored
-        elif not column.has_default:
-            staged.first_values[column.name] = ["NULL"]
-        elif column.default and _is_immutable(session, column):
-            staged.first_values[column.name] = [f"({column.default})::{column.base_type}"]
-            if not was_rewritten:  # The column was added without its default.
-                staged.first_values[column.name].append("NULL")
+        if values := first_values(session, staged, column):
+            staged.first_values[column.name] = values
+
+
+def first_values(session: Session, staged: Staged, column: LiveColumn) -> list[str]:
+    """Return SQL for the values that ADD COLUMN has given the rows, or none if they are unknown."""
+    oids = [table.oid for table in queries.with_partitions(session, [staged.live.table])]
+    stored, was_rewritten = stored_defaults(session, oids, column.name)
+    if stored:
+        return stored
+    if not column.has_default:
+        return ["NULL"]
+    if not (column.default and _is_immutable(session, column)):
+        return []
+    default = f"({column.default})::{column.base_type}"
+    # Without a rewrite, the column was added without its default.
+    return [default] if was_rewritten else [default, "NULL"]
 
 
 def fill_defaults(session: Session, staged: Staged) -> None:

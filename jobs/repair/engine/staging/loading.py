@@ -8,7 +8,7 @@ from dataclasses import replace
 from psycopg import DataError, IntegrityError, ProgrammingError, sql
 
 from jobs.repair.engine.model.changes import OWN_PARTS, SIDES, Changes, Part, TableChanges, rows_file
-from jobs.repair.engine.staging import sets
+from jobs.repair.engine.staging import dropped, sets
 from jobs.repair.engine.staging.fit import (
     Hints,
     Unfit,
@@ -55,13 +55,15 @@ def file_loader(session: Session, changes: Changes) -> Loader:
 
 def stage(session: Session, index: int, changes: TableChanges, load: Loader, hints: Hints) -> Staged:
     """Load one table's changes, or raise `JobFailed`. Select among them, and then call `require_fit`."""
+    created, pending = dropped.create_early(session, changes, is_redo=hints.is_undo)
     table = find_table(session, changes)
     # This keeps the columns as they are until the transaction ends.
     session.execute(sql.SQL("LOCK TABLE ONLY {} IN ACCESS SHARE MODE").format(table.identifier))
     live = catalog.describe(session, table)
     refuse_reserved_names(live)
     existing = {column.name for column in live.columns}
-    staged = Staged(index, changes, live, [one for one in changes.dropped if one.name not in existing])
+    missing = [one for one in changes.dropped if one.name not in existing]
+    staged = Staged(index, changes, live, missing, created, pending)
     staged.linked_columns = _linked_columns(session, live)
     staged.fit = fit_columns(changes, live, staged.stored, hints)
     staged.changes = replace(changes, columns=staged.fit.columns)
@@ -77,6 +79,7 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
         analyze(session, staged)
         with sets.hashed_joins(session):
             _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
+            dropped.keep_later_values(session, staged)
     describe_changes(session, staged)
     return staged
 

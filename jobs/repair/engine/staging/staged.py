@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from psycopg import sql
 
-from jobs.repair.engine.model.changes import DroppedColumn, Part, TableChanges
+from jobs.repair.engine.model.changes import DroppedColumn, DroppedObject, Part, TableChanges
 from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.engine.staging.fit import Fit
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
@@ -64,6 +64,9 @@ class Staged:
        For exclusion constraints, `written` is an indexed copy of the rows to insert or update.
     6. Writing. `writing.rows.write_rows` carries out the plan.
 
+    `dropped` has already `created` the objects that the plan needs, and the others are `pending`. It also
+    finds the `future_references` among those, and adds `remarks`, which are warnings.
+
     `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
     `adjusted` the counters. `reused_key_conditions` are from `reissued_keys`, by the OID of each table.
     `linked_columns` are in the key or in a foreign key. Later writes to the `kept` columns are no conflict.
@@ -83,6 +86,10 @@ class Staged:
     changes: TableChanges
     live: Description
     missing: list[DroppedColumn]
+    created: list[DroppedObject] = field(default_factory=list)
+    pending: list[DroppedObject] = field(default_factory=list)
+    future_references: list[Reference] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
     fit: Fit = field(default_factory=Fit)
     changed: list[str] = field(default_factory=list)
     selected_columns: list[str] = field(default_factory=list)
@@ -132,6 +139,10 @@ class Staged:
     @property
     def is_set(self) -> bool:
         return self.fit.hints.is_set
+
+    @property
+    def is_created(self) -> bool:
+        return any(one.kind == "TABLE" for one in self.created)
 
     @property
     def kinds(self) -> set[str]:

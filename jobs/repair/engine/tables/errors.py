@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import psycopg
-from psycopg import errors
+from psycopg import DataError, IntegrityError, InternalError, ProgrammingError, errors
 
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables.transaction import LockTimeout
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.quoted_values import NAMING_CLASSES, mark_error
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 
@@ -36,6 +37,16 @@ def error_without_values(error: psycopg.Error) -> str:
     if error.sqlstate is None or error.sqlstate.startswith(NAMING_CLASSES):
         return first_line(error).rstrip(".")
     return mark_error(error, context=False).rstrip(".")
+
+
+def attempt(session: Session, statement: str) -> str:
+    """Run a statement, and return "" or why the server refused it."""
+    try:
+        with session.transaction():
+            session.execute(statement)
+    except (ProgrammingError, IntegrityError, DataError, InternalError) as error:
+        return error_without_values(error)
+    return ""
 
 
 @contextmanager

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from psycopg import DataError, IntegrityError, InternalError, ProgrammingError
-
 from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
-from jobs.repair.engine.tables.errors import error_without_values
+from jobs.repair.engine.tables.errors import attempt
 from jobs.risks.found import FoundRisk
 from jobs.target.tables.foreign_keys import incoming_keys
 from pgbr.postgres.client.connection.session import Session
@@ -42,7 +40,7 @@ def add_missing(session: Session, staged: Staged) -> None:
 def complete_added(session: Session, staged: Staged) -> Iterator[FoundRisk]:
     """Restore the defaults, constraints and indexes of the added columns, and yield those that fail."""
     for statement in dict.fromkeys(one for column in staged.missing for one in column.statements):
-        if reason := _attempt(session, statement):
+        if reason := attempt(session, statement):
             message = f"This statement for an added column failed ({reason}): {statement.strip()}"
             yield FoundRisk("incomplete-column", message, [staged.live.name])
 
@@ -82,20 +80,10 @@ def drop_emptied(session: Session, staged: Staged, restored: dict[str, str] | No
         elif restored and (later := [one for one in current if current[one] != restored.get(one)]):
             reason = f"Redo would lose the later changes to {format_names(later)}"
         else:
-            reason = _attempt(session, statement)
+            reason = attempt(session, statement)
         if reason:
             yield (
                 f"The column {column.name} of {staged.live.name} was kept, because {reason}. It lacks the "
                 "repaired values, accepts NULL, and has lost any identity and foreign keys to it. To drop "
                 f"it, run: {statement}"
             )
-
-
-def _attempt(session: Session, statement: str) -> str:
-    """Run a statement, and return "" or why the server refused it."""
-    try:
-        with session.transaction():
-            session.execute(statement)
-    except (ProgrammingError, IntegrityError, DataError, InternalError) as error:
-        return error_without_values(error)
-    return ""

@@ -191,6 +191,8 @@ class _Writer:
     def __init__(self, staged: Staged, counts: TableReport, journal: Journal, index: int) -> None:
         self.staged = staged
         self.counts = counts
+        # A table that Undo drops gets another OID from Redo.
+        self.is_recreated = staged.is_created or (journal.generation > 1 and staged.changes.is_compared)
         self.undo_keys = [undo_key(journal, index, side) for side in SIDES]
         self.before, self.after = map(quoted, self.undo_keys)
         self.skipped_keys: list[tuple[str, str]] = []
@@ -198,7 +200,7 @@ class _Writer:
         wanted |= staged.trigger_inputs  # An Undo must see whether these have changed.
         has_generated_key = any(one.generated and one.name in wanted for one in staged.columns)
         has_stored_key = bool(staged.live.key) and not has_generated_key
-        self.whole_rows = bool(counts.inserted or counts.deleted) or not has_stored_key
+        self.whole_rows = bool(counts.inserted or counts.deleted or staged.is_created) or not has_stored_key
         if journal.generation > 1:  # The columns stay the same, so that skipped rows fit a later generation.
             wanted = set(staged.names)
             self.whole_rows = staged.changes.whole_rows
@@ -256,10 +258,13 @@ class _Writer:
         table = self.staged.live.table
         # A column that Undo drops gets another number from Redo.
         recreated = {column.name for column in self.staged.changes.dropped}
+        if self.is_recreated:
+            recreated = {column.name for column in self.kept}
         columns = [
             ChangedColumn(one.name, one.type, 0 if one.name in recreated else one.number) for one in self.kept
         ]
-        return TableChanges(table.key, columns, self.whole_rows, table.oid, dropped=self.staged.missing)
+        oid = 0 if self.is_recreated else table.oid
+        return TableChanges(table.key, columns, self.whole_rows, oid, dropped=self.staged.missing)
 
     def _by_position(self, *actions: str, names: Sequence[str] = ()) -> str:
         """Return the planned rows p in the order of their live pages, with only the columns `names`."""

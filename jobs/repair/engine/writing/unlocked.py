@@ -75,7 +75,7 @@ def attempt_unlocked(
 
 
 def _only_inserts_by_key(staged: Staged) -> bool:
-    if staged.changed or staged.has_deletes or staged.missing:
+    if staged.changed or staged.has_deletes or staged.missing or staged.created:
         return False
     return bool(staged.live.key) or not staged.has_inserts
 

@@ -44,6 +44,7 @@ class ColumnRecreation:
     """The statements for the `dropped` columns of each table, which is the root of its partitions.
 
     An object that uses several of them is listed with the last. `monetary` is the dump's lc_monetary.
+    `entries` has the dump ids that the statements cover, each with its column.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class ColumnRecreation:
         }
         self._statements: dict[ColumnKey, list[str]] = defaultdict(list)
         self._omitted: list[str] = []
+        self.entries: dict[int, ColumnKey] = {}
         for key in sorted(self._roots, key=lambda key: len(dump.lineage(key))):
             self._add_declarations(key)
         self._add_entries()
@@ -122,18 +124,17 @@ class ColumnRecreation:
     def _add_entries(self) -> None:
         entries, relations = self._dump.toc.entries, self._dump.relations
         attached = {(entry.schema, entry.name) for entry in entries if entry.kind == "INDEX ATTACH"}
-        added: dict[int, ColumnKey] = {}
         lost_views: set[int] = set()
         for entry in entries:
             if entry.kind in INDEXES and index_key(entry, relations) in attached:
                 continue
-            column = self._column_of(entry, added)
+            column = self._column_of(entry, self.entries)
             if entry.kind in REPORTED_KINDS:
                 if (column or lost_views.intersection(entry.depends_on)) and self._existing.lacks(entry):
                     lost_views.add(entry.dump_id)
                     self._omitted.append(describe(entry, relations))
             elif column:
-                added[entry.dump_id] = column
+                self.entries[entry.dump_id] = column
                 for statement in _statements_of(entry):
                     self._add(column, statement, describe(entry, relations))
 

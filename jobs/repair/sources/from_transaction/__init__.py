@@ -20,10 +20,11 @@ reads them from a recovery's temporary server:
 
 Positions say nothing about a table that the transaction truncated, rewrote or whose columns it changed.
 `whole_tables` copies all its rows on both sides and keeps the difference, which is exact because nothing else
-becomes visible at that commit. Changed definitions are found by comparing the catalog rows that the
-transaction ended with those that it created, without statistics and temporary objects. The queries use none
-of the source's indexes, and its event triggers and expressions are disabled, so that its functions do not run
-as the temporary server's superuser.
+becomes visible at that commit. A dropped table has no new rows, and a dropped column is NULL in them. `drops`
+takes their definitions from a dump of the old side. Other changed definitions are found by comparing the
+catalog rows that the transaction ended with those that it created, without statistics and temporary objects.
+The queries use none of the source's indexes, and its event triggers and expressions are disabled, so that its
+functions do not run as the temporary server's superuser.
 
 For several transactions, one recovery stops before the first commit and another after the last.
 `followed_rows` links each row's successive versions through the steps of all transactions that committed in

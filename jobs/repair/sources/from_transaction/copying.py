@@ -29,11 +29,12 @@ COPY (
 ) TO %L (ENCODING %L)
 """
 COPY_WHOLE = "COPY (SELECT 0%s FROM ONLY %s t) TO %5$L (ENCODING %6$L)"
+# A dropped column has the number 0.
 COPY_STATEMENT = """
-SELECT format(%(copy)s, string_agg(', t.' || quote_ident(attname), '' ORDER BY place),
+SELECT format(%(copy)s, string_agg(COALESCE(', t.' || quote_ident(attname), ', NULL'), '' ORDER BY place),
     %(relation)s::oid::regclass, %(file)s::text, %(checks_xmin)s::text, %(path)s::text, getdatabaseencoding())
 FROM unnest(%(numbers)s::int[]) WITH ORDINALITY AS wanted (attnum, place)
-JOIN pg_attribute USING (attnum) WHERE attrelid = %(root)s
+LEFT JOIN pg_attribute a ON (a.attrelid, a.attnum) = (%(root)s, wanted.attnum)
 """
 
 

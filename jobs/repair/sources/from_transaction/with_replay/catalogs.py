@@ -36,7 +36,10 @@ IS_UNIMPORTANT = {
 INCIDENTAL = """{relfilenode, relpages, reltuples, relallvisible, relallfrozen, relfrozenxid, relminmxid,
     reltoastrelid, relnatts, relchecks, relhasindex, relhastriggers, relhassubclass, indcheckxmin}"""
 LABEL = "COALESCE(pg_describe_object(t.tableoid, (to_jsonb(t) ->> 'oid')::oid, 0), '')"
-LABELS = {"pg_attribute": "pg_describe_object('pg_class'::regclass, attrelid, attnum)"}
+LABELS = {
+    "pg_attribute": "pg_describe_object('pg_class'::regclass, attrelid, attnum)",
+    "pg_enum": "pg_describe_object('pg_type'::regclass, enumtypid, 0)",
+}
 DIGESTS = """
 SELECT {label}, sum(hashtextextended((to_jsonb(t) - {incidental}::text[])::text COLLATE "C", 0))
 FROM {catalog} t JOIN positions p ON t.ctid = p.tid WHERE p.file = {file} AND NOT ({is_unimportant})

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from jobs.pitr.points.scrubs import refuse_temporary_source
 from jobs.pitr.recovery import replay
+from jobs.pitr.recovery.dump import dump_definitions
 from jobs.pitr.recovery.partial_recovery import Part, from_part
 from jobs.pitr.recovery.reading import with_extensions
 from jobs.pitr.recovery.replay import Progress, Recovered
@@ -27,6 +28,7 @@ from jobs.repair.sources.from_transaction.with_replay.row_versions import RowRea
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.servers.postmaster import terminate_server
 from pgbr.postgres.wal.target import Stop
 
@@ -166,5 +168,19 @@ def _read_side(
     try:
         with as_job_failure(control):
             with_extensions(recovered, name, partial(reader.read, recovered.server, name, side))
+            if side == "old" and reader.may_have_drops:
+                _add_definitions(reader, recovered, name, control)
     except JobFailed as failure:
         raise JobFailed(explain_failure(recovered.server, str(failure))) from failure
+
+
+def _add_definitions(reader: RowReader, recovered: Recovered, name: str, control: JobControl) -> None:
+    """Only the new side shows whether the dump is needed, so a failure does not end the job yet."""
+    folder = reader.selected.folder / "definitions"
+    try:
+        reader.definitions = with_extensions(
+            recovered, name, partial(dump_definitions, recovered, name, folder, control)
+        )
+    except PgToolsError as error:
+        control.check()
+        reader.definitions = str(error)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from psycopg import sql
 
+from jobs.catalog.artifact import BackupFile
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.repair.engine.model.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
@@ -32,11 +33,13 @@ from jobs.repair.sources.from_transaction.logged_rows import LoggedRows
 from jobs.repair.sources.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
 from jobs.repair.sources.from_transaction.selected import Selected
 from jobs.repair.sources.from_transaction.with_replay import catalogs, whole_tables
+from jobs.repair.sources.from_transaction.with_replay.drops import Drops
 from jobs.repair.sources.from_transaction.with_replay.whole_tables import WholeTable
 from jobs.risks.found import FoundRisk
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables.queries import ExistingObjects
 from pgbr.postgres.client.connection.session import Session, name_bytes
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -114,6 +117,10 @@ class RowReader(FoundRows):
         self._roots: dict[int | None, int] = {}
         self._renumbered: set[int] = set()
         self._views: set[str] = set()
+        # If the transaction `may_have_drops`, the caller adds the old side's dump, or why there is none.
+        self.may_have_drops = False
+        self.definitions: BackupFile | str = ""
+        self._drops: Drops | None = None
 
     def read(self, server: TemporaryServer, database: str, side: Side) -> None:
         """Read one side, and leave the server as it was. After an error, the call can be repeated.
@@ -135,7 +142,8 @@ class RowReader(FoundRows):
     def finish(self, control: JobControl) -> None:
         """Complete the files once the sides are read."""
         for oid, table in self._whole.items():
-            if whole_tables.keep_differences(self.path(oid, "old"), self.path(oid, "new"), control):
+            differs = whole_tables.keep_differences(self.path(oid, "old"), self.path(oid, "new"), control)
+            if differs or table.is_dropped or table.dropped_columns:
                 self.tables[oid] = table.changes
 
     def to_changes(self, warnings: list[str]) -> Changes:
@@ -147,10 +155,14 @@ class RowReader(FoundRows):
             changes.risks.append(FoundRisk("stale-views", message, sorted(self._views)))
         old, new = self._digests["old"], self._digests["new"]
         changed = {label for label in old.keys() | new.keys() if old[label] != new[label]}
+        if self._drops:
+            changes.warnings.extend(self._drops.warnings)
+            changed = {label for label in changed if label in new or not self._drops.brings_back(label)}
         if changed:
             names = join_names(sorted(changed - {""}), MAX_DEFINITIONS_SHOWN) or "comments or other settings"
+            reverted = "rows and drops" if self._drops else "rows"
             changes.warnings.append(
-                f"Only rows are reverted. These changed definitions stay as they are: {names}."
+                f"Only {reverted} are reverted. These changed definitions stay as they are: {names}."
             )
         return replace(changes, has_ddl=bool(changed))
 
@@ -189,6 +201,7 @@ class RowReader(FoundRows):
                 table.find_new_form(session, self._earlier_tables or set())
             table.copy(session, spool, self.path(oid, side))
             compared_whole |= {oid, table.changes.oid}
+        self._find_drops(session)
         session.execute(copying.HIDE_EXPRESSIONS)
         tables = [
             each for each in relations if self._has_reverted_rows(each) and each.root not in compared_whole
@@ -203,6 +216,14 @@ class RowReader(FoundRows):
             self._note_interleaved(session, {each.file: each for each in tables}, side)
         if self.is_several and side == "new":
             self.tree_files = tree_files(session, list(self.tables))
+
+    def _find_drops(self, session: Session) -> None:
+        tables = [table for table in self._whole.values() if table.is_dropped or table.dropped_columns]
+        if not tables:
+            return
+        if isinstance(self.definitions, str):
+            raise JobFailed(f"The definitions of the dropped objects could not be read. {self.definitions}")
+        self._drops = Drops(self.definitions, ExistingObjects(session), tables, self.last_values)
 
     def _read_own_changes(
         self, session: Session, logged_rows: LoggedRows, relations: list[Relation], spool: Path
@@ -286,6 +307,7 @@ class RowReader(FoundRows):
                 raise Irreversible(REWRITTEN.format(one))
             elif one.kind in ("r", "p"):
                 self._whole[one.oid] = WholeTable(session, one)
+                self.may_have_drops = "pg_attribute" in catalog_files
 
     def _read_sequences(self, session: Session, tables: set[int]) -> None:
         for *row, before_next in session.execute(LAST_VALUES, [with_parents(session, list(tables))]):

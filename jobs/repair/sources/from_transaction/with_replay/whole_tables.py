@@ -1,4 +1,4 @@
-"""The tables that a transaction truncated, rewrote or whose columns it changed.
+"""The tables that a transaction dropped, truncated, rewrote or whose columns it changed.
 
 Row positions say nothing about those. Nothing else becomes visible at the same commit, so the difference
 between all their rows on its two sides is exactly what the transaction did.
@@ -16,6 +16,7 @@ from jobs.repair.sources.from_transaction import copying
 from jobs.repair.sources.from_transaction.refusals import PARTITIONS, Irreversible
 from jobs.repair.sources.lines import cancel_equal_lines
 from jobs.runtime.control import JobControl
+from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 
 # ruff: noqa: S608  the queries are built from constants
@@ -68,9 +69,14 @@ def find_altered(session: Session, catalog_files: Mapping[str, str], *, touches_
 
 
 class WholeTable:
-    """An altered table. Create it on the old side. `changes` describes it as it is on the side last seen."""
+    """An altered table. Create it on the old side. `changes` describes it as it is on the side last seen.
+
+    The new side shows whether it `is_dropped`, or has `dropped_columns`, which are NULL there.
+    """
 
     def __init__(self, session: Session, table: Altered) -> None:
+        self.is_dropped = False
+        self.dropped_columns: list[str] = []
         self._table = table
         self._old_columns = copying.stored_columns(session, table.oid)
         self._leaves = self._old_leaves = _leaves_of(session, table.oid)
@@ -81,7 +87,8 @@ class WholeTable:
         table = self._table
         found = session.execute(SUCCESSOR, {"oid": table.oid, "schema": table.schema, "name": table.name})
         if not found.rowcount:
-            raise Irreversible(f"dropped the table {table}")
+            self._note_drop(session)
+            return
         ((oid, schema, name),) = found
         self._leaves = _leaves_of(session, oid)
         if oid == table.oid and self._leaves & earlier_tables != self._old_leaves:
@@ -92,10 +99,19 @@ class WholeTable:
         columns = []
         for column in self._old_columns:
             later = by_name.get(column.name) or by_number.get(column.number)
-            if later is None:
-                raise Irreversible(f"dropped the column {column.name} of {table}")
-            columns.append(replace(later, type=column.type))
+            columns.append(replace(later, type=column.type) if later else replace(column, number=0))
+        self.dropped_columns = [column.name for column in columns if not column.number]
         self.changes = TableChanges((decode_name(schema), decode_name(name)), columns, oid=oid)
+
+    def _note_drop(self, session: Session) -> None:
+        """Describe the table by its name alone, because it gets another OID when it is created again."""
+        table = self._table
+        if queries.tables_by_oid(session, self._old_leaves):
+            raise Irreversible(f"{PARTITIONS} of {table}")
+        self.is_dropped = True
+        self._leaves = set()
+        columns = [replace(column, number=0) for column in self._old_columns]
+        self.changes = TableChanges((table.schema, table.name), columns)
 
     def copy(self, session: Session, spool: Path, path: Path) -> None:
         """Write all rows of this side to `path`, each with a placeholder for its number."""
