@@ -20,7 +20,8 @@ class RecoveryRecord:
     """The target of a recovery: the time `at`, or the recovery point `before`.
 
     `server` is the server's name. `before_incrementals` is true if a release without incrementals, which did
-    not write the key `unpacked`, made the job. The last three fields are known once the replay has ended.
+    not write the key `unpacked`, made the job. The last four fields are known once the replay has ended.
+    `replaced_tables` has the patterns of the recovered tables that the target had. 1.5.0 did not record them.
     """
 
     server_id: UUID | None = None
@@ -32,6 +33,7 @@ class RecoveryRecord:
     base_backup_id: str | None = None
     stop_lsn: str | None = None
     last_commit_at: datetime | None = None
+    replaced_tables: list[str] | None = None
 
     @classmethod
     def read(cls, column: object) -> RecoveryRecord:

@@ -42,6 +42,7 @@ from jobs.restore.enqueue import require_dump
 from jobs.runtime.request_limits import inspection_limit
 from jobs.times import parse_time
 from pgbr.postgres.dumpfiles.patterns import name_pattern
+from pgbr.postgres.options import MAX_LIST_ITEMS
 
 
 @dataclass(frozen=True)
@@ -88,8 +89,13 @@ def _of_later_rows(request: HttpRequest, recovery: RestoreJob) -> Start:
     point = first_undone_point(recovery)
     if point is None:
         raise ServiceError(f"Job {recovery.id} is not a recovery to before a drop or a truncation.")
+    tables = recovery.recovery_record.replaced_tables
+    if tables is None or len(tables) > MAX_LIST_ITEMS:
+        tables = recovery.flags.get("tables") or ["*.*"]
+    if not tables:
+        raise ServiceError(f"The tables of job {recovery.id} were missing, so they had no later rows.")
     initial = _time_values(point.database_name, recovery.started_at)
-    initial["tables"] = "\n".join(recovery.flags.get("tables") or ["*.*"])
+    initial["tables"] = "\n".join(tables)
     if recovery.flags.get("tables"):  # Their other rows are the recovered ones, which must not change.
         initial["only"] = ["deleted"]
     initial["database"] = recovery.database_id

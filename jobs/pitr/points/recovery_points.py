@@ -21,6 +21,7 @@ from jobs.pitr.source.logins import Logins
 from jobs.target.names import is_temporary_name
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.dumpfiles.patterns import name_pattern
 from pgbr.postgres.wal.indexer import RangeIndex
 from pgbr.postgres.wal.lsn import format_lsn
@@ -124,6 +125,8 @@ class PointFinder:
             for oid, kind in losses.items():
                 if kind == PointKind.TRUNCATE and _is_loading(change, oid, restores):
                     continue
+                if kind == PointKind.DROP_TABLE and _is_undo(change):
+                    continue
                 table = known.tables[oid]
                 point = RecoveryPoint(
                     kind=kind,
@@ -188,6 +191,11 @@ def _is_loading(change: SchemaChange, oid: int, restores: list[tuple[datetime, d
     A parallel pg_restore truncates each table that it has created, which has its first file.
     """
     return oid in change.removed_files and any(start <= change.time <= end for start, end in restores)
+
+
+def _is_undo(change: SchemaChange) -> bool:
+    """Return whether a transaction saved rows in undo tables, as an Undo does before it drops a table."""
+    return any(re.fullmatch(TABLE_NAME, one.name, re.DOTALL) for one in change.new_relations.values())
 
 
 def restore_periods(database_oid: int, name: str) -> list[tuple[datetime, datetime]]:

@@ -20,13 +20,17 @@ from jobs.restore.apply import note_target_unchanged
 from jobs.restore.processor import RestoreSource, restore_job
 from jobs.restore.request import RestoreRequest, parse_target
 from jobs.runtime.control import JobControl
+from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed, Outcome
 from jobs.runtime.payload import missing_database_message
 from jobs.target.destination import save_history
 from jobs.target.lock import TargetLock
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.dumpfiles.patterns import name_pattern
+from pgbr.postgres.introspect.live_tables import list_tables
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.restore.scope import restore_scope
 from pgbr.util.text import format_names
 
 
@@ -40,6 +44,7 @@ class RecoveryProcessor:
             with note_target_unchanged(request.row, control):
                 source = _recover_and_dump(job, request, folder, control)
                 lock.check()
+                _record_replaced_tables(job, request, source, lock, control)
             return source
 
         return restore_job(job, request, control, get_source)
@@ -81,10 +86,26 @@ def _recover_and_dump(job: Job, request: RestoreRequest, folder: Path, control: 
     def dump(recovered: Recovered) -> RestoreSource:
         name = source_name(target, recovered)
         recovery = (request.row.recovery or {}) | recovered.as_dict() | {"source_database": name}
+        request.row.recovery = recovery
         save_history(job, control, recovery=recovery)
         return dump_database(job, recovered, name, request, folder / "recovered", control)
 
     return read_recovered(job, target, request.flags, folder, control, dump)
+
+
+def _record_replaced_tables(
+    job: Job, request: RestoreRequest, source: RestoreSource, lock: TargetLock, control: JobControl
+) -> None:
+    """Record the recovered tables that the target has now, because only those can have later rows."""
+    toc = source.contents.toc
+    if request.mode not in ("existing", "replace") or toc is None or lock.inside is None:
+        return
+    with as_job_failure(control, lock.conninfo.secrets), lock.session_group.query_limits():
+        live = list_tables(lock.inside)
+        entries = restore_scope(toc, request.flags, request.mode).toc.entries
+    keys = {(entry.schema, entry.name) for entry in entries if entry.kind == "TABLE"} & live.keys()
+    patterns = [name_pattern(*key) for key in sorted(keys) if keys.isdisjoint(live[key].ancestors)]
+    save_history(job, control, recovery=(request.row.recovery or {}) | {"replaced_tables": patterns})
 
 
 def source_name(target: RecoveryTarget, recovered: Recovered) -> str:
