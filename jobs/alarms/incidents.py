@@ -165,11 +165,7 @@ def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> li
 
 
 def has_columns_again(server: PitrServer, transaction: Transaction) -> bool:
-    """Return whether a transaction dropped columns, and their tables have columns of these names again.
-
-    Restoring such a column overwrites its later edits, which a revert keeps. Only the revert's preview can
-    tell whether the same transaction added them, as it must have.
-    """
+    """Return whether a transaction dropped columns, and their tables have columns of these names again."""
     if not transaction.dropped_columns:
         return False
     namer = Namer(server, transaction.database_oid)

@@ -23,6 +23,7 @@ from jobs.guide.evidence import Evidence
 from jobs.guide.proposal import REPLACES, Proposal, clock
 from jobs.guide.steps import WAL_ERRORS, Steps, commits_between, read_steps
 from jobs.models import Database
+from jobs.models.pitr import PointKind
 from jobs.pitr.transactions.naming import Namer
 from jobs.repair.engine.staging.staged import has_rows
 from jobs.repair.engine.tables import catalog
@@ -116,7 +117,7 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
             reused = [table for table in live if _has_old_key(session, table, filled[table.key])]
             if not reused:
                 return None
-            is_whole = _is_referred_to(session, reused, steps.lost)
+            is_whole = _recreates_database(evidence, incident) or _is_referred_to(session, reused, steps.lost)
     except WAL_ERRORS as error:
         evidence.notes.append(f"pgbr could not check whether new rows have taken old keys. {error}")
         return None
@@ -127,6 +128,16 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
     method = f"{reason} {proposal.method} {AFTERWARDS}"
     proposal = replace(proposal, title=f"Go back to before: {incident}", method=method, may_reuse_keys=True)
     return _weighed(evidence, incident, steps, proposal)
+
+
+def _recreates_database(evidence: Evidence, incident: Incident) -> bool:
+    """Return whether most live tables were dropped and created again, perhaps with other definitions.
+
+    A recovery of tables keeps their present definitions, and only its replay shows whether the rows fit.
+    """
+    dropped = {point.object_name for point in incident.points if point.kind == PointKind.DROP_TABLE}
+    live = evidence.live or {}
+    return 2 * len(dropped.intersection(live)) > len(live)
 
 
 def _weighed(evidence: Evidence, incident: Incident, steps: Steps, proposal: Proposal) -> Reset:

@@ -49,6 +49,7 @@ class Proposal:
     normal use can explain the change that it takes back, so it must not be recommended. `may_reuse_keys` says
     that new rows can take the keys of those that it brings back. `is_one_of_several` says that another
     change is as likely to be the mistake. The user can go back to just before any of the `steps` instead.
+    `incident` is the ID of the incident that it takes back, and it `is_part` if it leaves most of that.
     """
 
     job: Literal["repair", "recovery", "restore", "migration", "search"]
@@ -69,6 +70,17 @@ class Proposal:
     may_reuse_keys: bool = False
     is_one_of_several: bool = False
     steps: Sequence[Step] = ()
+    incident: str = ""
+    is_part: bool = False
+
+    def can_replace(self, other: Proposal) -> bool:
+        """Return whether this is another way to take back the same mistake."""
+        if self.is_guess or self.is_part or self.incident != other.incident:
+            return False
+        if self.incident:
+            return True
+        is_not_later = bool(self.until and other.until and self.until <= other.until)
+        return is_not_later and set(self.tables) == set(other.tables)
 
     @property
     def can_preview(self) -> bool:

@@ -47,7 +47,8 @@ class Steps:
 
     `lost` are the tables that existed before it, and that it dropped or emptied. They were `intact_until` a
     time, and going back further would only lose more of their rows. `altered` are the other tables that its
-    transactions changed. `migrations` are the records of migrations that it wrote to.
+    transactions changed. `migrations` are the records of migrations that it wrote to. It `changes_rows` if
+    a recorded transaction also wrote to a table that it did not lose.
     """
 
     steps: list[Step]
@@ -57,6 +58,7 @@ class Steps:
     migrations: set[RelationKey] = field(default_factory=set)
     warnings: list[str] = field(default_factory=list)
     applies_migrations: bool = False
+    changes_rows: bool = False
 
     @property
     def takes_back_record(self) -> bool:
@@ -133,15 +135,29 @@ class _StepReader:
         """Widen the period until it has a quiet time at each end."""
         first = self._incident.time
         last = self._incident.members[-1].time
-        files = {file_key(self._namer.database_oid, file) for file in self._migration_files}
+        # A new table's file has the number of its OID.
+        files = {file_key(self._namer.database_oid, file) for file in (*self._migration_files, *self._lost)}
         margin = 2 * QUIET
         while True:
             commits = commits_between(self._evidence, self._incident, first - margin, last + margin, files)
-            found = self._chained(list(filter(self._is_step, commits)), first, last)
+            found = self._chained(self._steps_among(commits, first), first, last)
             reach = max(first - found[0].time, found[-1].time - last) if found else timedelta()
             if reach + QUIET <= margin:
                 return found
             margin *= 4
+
+    def _steps_among(self, commits: Iterator[RowChanges], first: datetime) -> list[RowChanges]:
+        """Leave out all before the filling of a new table, because any earlier state lacks its rows."""
+        steps: list[RowChanges] = []
+        new_tables: set[int] = set()
+        for commit in commits:
+            if commit.time < first:
+                new_tables |= commit.created & self._lost.keys()
+            if commit.time < first and not new_tables.isdisjoint({*commit.created, *commit.files}):
+                steps.clear()
+            elif self._is_step(commit):
+                steps.append(commit)
+        return steps
 
     def _is_step(self, commit: RowChanges) -> bool:
         if commit.lsn in self._members:
@@ -156,8 +172,6 @@ class _StepReader:
     def _chained(self, commits: list[RowChanges], first: datetime, last: datetime) -> list[RowChanges]:
         for commit in reversed(commits):
             if first - QUIET <= commit.time < first:
-                if commit.created & self._lost.keys():  # Any earlier state lacks that table.
-                    break
                 first = commit.time
         for commit in commits:
             if last < commit.time <= last + QUIET:
@@ -176,8 +190,11 @@ class _StepReader:
             for file in self._migration_files.keys() & commit.files:
                 found.migrations.add(self._migration_files[file])
                 found.applies_migrations |= commit.files[file].keys() != {"deleted"}
-            found.altered.update((one.schema, one.table) for one in self._namer.describe(0, commit).tables)
-            if commit.lsn not in self._members:
+            written = {(one.schema, one.table) for one in self._namer.describe(0, commit).tables}
+            found.altered |= written
+            if commit.lsn in self._members:
+                found.changes_rows |= not written.issubset(self._lost.values())
+            else:
                 step = self._step(commit, redefined)
                 found.steps.append(step)
                 if redefined & self._lost.keys():

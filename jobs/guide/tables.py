@@ -6,12 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import groupby
 
-from jobs.alarms.incidents import (
-    Incident,
-    has_columns_again,
-    refilling_transaction,
-    without_migrations,
-)
+from jobs.alarms.incidents import Incident, refilling_transaction, without_migrations
 from jobs.alarms.routine import ONE_ACCIDENT
 from jobs.catalog.backup_queries import taken_at
 from jobs.guide.counts import Loss
@@ -37,6 +32,10 @@ COMPARES = "The preview lists the changes, and you select those to revert."
 INTENDED_CHANGES = "Intended changes in the period, if they are of a kind that you select."
 UNTIL_PREVIEW = "Not known until the preview has run."
 IF_REFUSED = "If that transaction cannot be reverted"
+REVERTS_DROP = (
+    "Revert this transaction in the live database. What it dropped comes back, and so do the rows that it "
+    "changed. Later writes are kept."
+)
 WAYS = {"repair": "Repair the rows", "recovery": "Recover the tables"}
 BY_HAND = "as a new database, from which you copy the data yourself."
 SEARCH = Proposal(
@@ -57,7 +56,7 @@ def for_tables(evidence: Evidence, situation: Situation, selected: str) -> Itera
         if each is likely[0]:
             is_one_of_several = len(likely) > 1 and not each.has_id(selected)
             for proposal in _with_distinct_titles(_for_incident(evidence, each, situation)):
-                yield replace(proposal, is_one_of_several=is_one_of_several)
+                yield replace(proposal, is_one_of_several=is_one_of_several, incident=each.id)
         else:
             yield next(_for_incident(evidence, each, situation))
     if evidence.is_streamed and situation == Situation.ROWS:
@@ -120,15 +119,36 @@ def _for_incident(evidence: Evidence, incident: Incident, situation: Situation) 
     """Yield at least one way to take back an incident, or a part of it, the best first."""
     if len(incident.members) == 1 and not incident.may_reuse_keys:
         yield from _for_member(evidence, incident, situation)
+        if incident.changes_tables:
+            yield whole_database(evidence, read_steps(evidence, incident))
         return
     steps = read_steps(evidence, incident)
     proposals = list(_for_burst(evidence, incident, steps, situation))
+    if revert := _revert_of_drop(evidence, incident, steps):
+        # Only the revert takes back the rest of the transaction in the same job.
+        is_needed = incident.row_changes or (steps.changes_rows and not steps.takes_back_record)
+        proposals.insert(0 if is_needed else len(proposals), revert)
     # A revert of a transaction that emptied and refilled a table removes the rows that took the keys.
     may_be_reset = not (incident.is_settled or proposals[0].transaction)
     if may_be_reset and (reset := find_reset(evidence, incident, steps)):
         proposals = [each for each in proposals if each.job != "recovery"]
         proposals.insert(0 if reset.loses_less else 1, reset.proposal)
     yield from proposals
+    if not any(each.mode == "replace" for each in proposals):
+        yield whole_database(evidence, steps)
+
+
+def _revert_of_drop(evidence: Evidence, incident: Incident, steps: Steps) -> Proposal | None:
+    """Return the revert of a transaction that dropped tables, if it is all that happened to them."""
+    point = incident.point
+    if not (point.kind == PointKind.DROP_TABLE and point.xid and starts_alone(incident, steps)):
+        return None
+    if not incident.row_changes and any(".".join(table) in (evidence.live or ()) for table in steps.lost):
+        return None  # New rows may have taken their keys, which the other proposals weigh.
+    warnings = [*_incident_warnings(evidence, incident), *steps.warnings]
+    repair = Proposal("repair", str(incident), "", "", incident.just_before, warnings, may_reuse_keys=True)
+    revert = _revert(TransactionId(point.timeline, point.stop_lsn, point.xid), repair)
+    return replace(revert, method=REVERTS_DROP)
 
 
 def _for_burst(
@@ -149,8 +169,7 @@ def _for_burst(
         yield recovery
     remaining = [part for part in incident.parts if not steps.lost or set(part.tables) - set(steps.lost)]
     for part in remaining[:MAX_EACH]:
-        yield next(_for_member(evidence, part, situation))
-    yield whole_database(evidence, steps)
+        yield replace(next(_for_member(evidence, part, situation)), is_part=bool(steps.lost))
 
 
 def _for_member(evidence: Evidence, incident: Incident, situation: Situation) -> Iterator[Proposal]:
@@ -197,7 +216,7 @@ def _from_wal(evidence: Evidence, incident: Incident) -> Iterator[Proposal]:
         may_reuse_keys=incident.may_reuse_keys,
     )
     if incident.transaction:
-        yield from _for_transaction(evidence, incident, incident.transaction, repair)
+        yield from _for_transaction(incident, incident.transaction, repair)
         return
     recovery = replace(repair, job="recovery", point=incident.point, time="", mode="existing")
     if not tables:
@@ -256,7 +275,7 @@ def _for_columns(transaction: Transaction, repair: Proposal) -> Iterator[Proposa
         method = f"Bring back the dropped columns of {table}, with their old values."
         if not all(names):
             method += " pgbr never saw their names, so enter them under Columns."
-        loss = "Later edits of these columns, if they were added again. Otherwise newer rows get NULL."
+        loss = "Newer rows get NULL. If a column was added again, only its empty values are filled."
         yield replace(repair, method=method, loss=loss, tables=[table], columns=names)
 
 
@@ -265,24 +284,23 @@ def _of_one_commit(period: Proposal, transaction: Transaction) -> Proposal:
     return replace(period, method=method, loss=SEARCH.loss, period_end=transaction.time)
 
 
-def _for_transaction(
-    evidence: Evidence, incident: Incident, transaction: Transaction, repair: Proposal
-) -> Iterator[Proposal]:
+def _for_transaction(incident: Incident, transaction: Transaction, repair: Proposal) -> Iterator[Proposal]:
     if transaction.dropped_columns:
-        if evidence.server and not incident.drops_table and has_columns_again(evidence.server, transaction):
-            yield _revert(transaction.id, repair)
+        if not incident.drops_table:
+            yield replace(_revert(transaction.id, repair), method=REVERTS_DROP)
             repair = replace(repair, title=IF_REFUSED)
         rest = row_changes_of(transaction)
-        if rest is None or repair.title == IF_REFUSED:
+        if rest is None:
             yield from _for_columns(transaction, repair)
             return
         for proposal in _for_columns(transaction, repair):
             yield _as_part(proposal, proposal.title, rest.summary)
         period = _of_tables(repair, [(each.schema, each.table) for each in rest.tables])
-        yield _of_one_commit(replace(period, title=f"The same transaction {rest.summary}"), transaction)
+        period = replace(period, title=f"The same transaction {rest.summary}", is_part=True)
+        yield _of_one_commit(period, transaction)
         return
     period = _of_tables(repair, incident.tables)
-    if incident.drops_table:  # It cannot be reverted, but it can be compared as a period with one commit.
+    if incident.drops_table:  # A revert would include that table, so only the others are compared.
         yield _of_one_commit(period, transaction)
         return
     yield _revert(transaction.id, repair)

@@ -139,7 +139,7 @@ class RecoveryForm(PointInTimeForm):
         """Return the request of a valid form. May raise `USER_ERRORS`."""
         values = self.cleaned_data
         source, mode = values["source_database"], values["mode"]
-        name = values["name"] or (_name_at(source, self.moment) if mode == NEW else None)
+        name = values["name"] or (name_at(source, self.moment) if mode == NEW else None)
         return build_recovery(
             self.server,
             values["database"],
@@ -220,7 +220,7 @@ def initial_like(job: RestoreJob, source: str, at: datetime | None) -> dict[str,
     }
 
 
-def _name_at(source: str, moment: datetime) -> str:
+def name_at(source: str, moment: datetime) -> str:
     """Return a name for a recovered copy, such as "shop_2026_01_31_140530"."""
     clock = f"_{moment:%H%M%S}"
     return dated_name(source[: MAX_NAME_BYTES - len("_2026_01_31") - len(clock)], moment) + clock

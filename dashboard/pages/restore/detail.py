@@ -17,7 +17,7 @@ from jobs.drill.summary import describe_comparison
 from jobs.kinds import REFRESH
 from jobs.models import BackupJob, RestoreJob, WritingRow
 from jobs.pitr.servers import recorded_server
-from jobs.repair.keys.truncations import first_undone_point
+from jobs.repair.keys.truncations import GOING_BACK, first_undone_point
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.fingerprint import parse_fingerprint
 from pgbr.postgres.restore.flags import PARALLEL_FORMATS, RestoreFlags
@@ -37,9 +37,14 @@ def restore_context(restore: RestoreJob) -> dict[str, Any]:
         context["schedule_form"] = _schedule_form_url(restore)
     elif recovery and recovery["server"]:
         context["like"] = f"{reverse('pitr-recover', args=[recovery['server'].pk])}?like="
-        context["has_later_rows"] = first_undone_point(restore) is not None
+        had_tables = restore.recovery_record.replaced_tables != []
+        context["has_later_rows"] = had_tables and first_undone_point(restore) is not None
     elif source and restore.kind.writes:
         context["like"] = f"{source.restore}?like="
+    # The guide has other ways to take a database back to its own earlier state.
+    is_own_backup = restore.backup is not None and restore.backup.database_id == restore.database_id
+    is_own_state = is_own_backup or restore.recovery_record.source_database == restore.target_name
+    context["has_next_way"] = is_own_state and restore.mode in GOING_BACK and restore.kind is not REFRESH
     if table := new_table_name(restore.flags):
         context |= {"new_table": table, "mode": "create a new table; the original table is not changed"}
     manifest = restore.backup.manifest_dict if restore.backup else {}

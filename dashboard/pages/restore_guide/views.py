@@ -1,10 +1,14 @@
-"""The page that asks what happened to a database and, with `?what=`, shows the proposals."""
+"""The page that asks what happened to a database and, with `?what=`, shows the proposals.
+
+With `?after=`, it leads to the next way after that job has failed.
+"""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
+from urllib.parse import urlencode
 from uuid import UUID
 
 from django import forms
@@ -12,19 +16,21 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import get_object_or_404, redirect
 from django.urls import reverse
 
-from dashboard.pages.common.base import current_user, visible_row
+from dashboard.pages.common.base import current_user, requested_row, visible_row
 from dashboard.pages.common.secret_inputs import WriteOnlyInput
 from dashboard.pages.common.views import USER_ERRORS, render_site_page
 from dashboard.pages.databases.forms import EXAMPLE_URL, ConnectionFields
 from dashboard.pages.pitr.transactions import SearchForm
 from dashboard.pages.pitr.views import form_page
+from dashboard.pages.restore_guide.checks import Checker, Verdict
 from dashboard.pages.restore_guide.links import form_url
 from dashboard.pages.row_history.forms import HistoryForm
 from jobs.access.roles import Role, has_role, visible_to
 from jobs.errors import ServiceError
 from jobs.guide.advice import advise
+from jobs.guide.failures import question_after
 from jobs.guide.proposal import Proposal, Situation
-from jobs.models import Database
+from jobs.models import Database, RestoreJob
 from jobs.pitr.servers import name_on_server
 from jobs.requests.row_history import history_server
 from jobs.switch_over.replacement import add_replacement
@@ -58,6 +64,9 @@ class NewServerForm(ConnectionFields):
 def guide_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
     by = current_user(request)
     database = get_object_or_404(visible_to(by, Database.objects.select_related("user")), pk=database_id)
+    if failed := requested_row(request, "after", RestoreJob):
+        situation, incident = question_after(failed)
+        return redirect(f"{request.path}?{urlencode({'what': situation, 'incident': incident})}")
     if request.GET.get("what") not in Situation.values:
         return _render_question(request, database)
     situation = Situation(request.GET["what"])
@@ -107,20 +116,27 @@ def _render_proposals(
     def url_of(proposal: Proposal) -> str:
         return form_url(proposal, database, advice.server, target, creates_roles=is_lost) if target else ""
 
-    proposals = []
-    for each in advice.proposals:
+    recommended = advice.recommended
+    verdicts: dict[int, Verdict] = {}
+    if recommended and target and recommended.job != "search":
+        checker = Checker(database, advice.server, target, current_user(request), creates_roles=is_lost)
+        recommended, verdicts = checker.first_that_passes(advice.proposals)
+        context["none_passes"] = recommended is None
+    proposals: list[tuple[Any, ...]] = []
+    for place, each in enumerate(advice.proposals):
         steps = []
         for step in each.steps[:MAX_STEPS]:
             steps.append((step, url_of(replace(each, point=None, time=step.just_before.isoformat()))))
-        proposals.append((each, url_of(each), steps))
-    recommended = advice.recommended
+        shown = (each, url_of(each), steps, verdicts.get(place))
+        proposals.insert(0 if each is recommended else place, shown)
+    context["is_next_way"] = recommended is not None and recommended is not advice.recommended
     if advice.server:
         initial = {"source_database": name_on_server(database)}
         context["search_form"] = SearchForm(request, advice.server, initial=initial)
     if advice.server and situation == Situation.ROWS and not advice.tables:
         context["history_form"] = form = HistoryForm(request, advice.server, database)
         # Unless pgbr has noticed the mistake, the page starts with the question about a row.
-        if recommended is None or recommended.job == "search":
+        if advice.recommended is None or advice.recommended.job == "search":
             recommended = None
             form.fields["search"].widget.attrs["autofocus"] = True
     return render_site_page(

@@ -276,8 +276,8 @@ def test_dropped_table_leads_to_a_checked_recovery_and_then_leaves_the_panel(sho
 @pytest.mark.parametrize("kind", ["truncate", "drop_table"])
 def test_table_that_has_new_rows_is_repaired_instead_of_replaced(shop, server, kind):
     drop(server, "orders", kind=kind)
-    repair, recovery = advise(shop, Situation.TABLE, by=server.user).proposals
-    assert (repair.job, recovery.job) == ("repair", "recovery")
+    repair, recovery, whole = advise(shop, Situation.TABLE, by=server.user).proposals
+    assert (repair.job, recovery.job, whole.mode) == ("repair", "recovery", "replace")
     assert recovery.loss.startswith("Any rows that were written")
 
 

@@ -137,7 +137,8 @@ def test_the_record_of_migrations_stays_if_an_effect_may_stay(repairs, change):
         CREATE TABLE groups (name text NOT NULL); INSERT INTO groups VALUES ('a'); CREATE TABLE lost (id int);
         CREATE TABLE schema_migrations AS SELECT 1 AS version""")
     root = guided(shop, "SELECT 1")
-    shop.run(f"{change}; DROP TABLE lost")
+    shop.run(change)
+    shop.run("DROP TABLE lost")
     page = proposals(shop, root)
     assert "Those changes stay" in page.text
     assert fields(review(root, page))["tables"] == ["public.lost"]

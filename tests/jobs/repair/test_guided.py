@@ -1,8 +1,6 @@
 """The pages lead from a mistake among other changes to jobs that take it back."""
 
-import html
 import re
-import shlex
 
 import pytest
 from django.urls import reverse
@@ -11,7 +9,7 @@ from jobs import services
 from jobs.alarms.incidents import find_incidents
 from jobs.guide.advice import advise
 from jobs.guide.proposal import Situation
-from jobs.models import RecoveryPoint, RestoreJob
+from jobs.models import RecoveryPoint
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.pitr.transactions.search import find_transaction
 from tests.dashboard.management.conftest import call as call
@@ -54,7 +52,7 @@ def test_filters_find_a_small_delete_among_other_writes(streamed, call):
     assert "deleted 3 rows from orders" in call("list_transactions", "shop", "--only", "deleted").out
 
 
-def test_drop_truncation_and_update_stay_one_incident_until_all_are_taken_back(streamed):
+def test_drop_truncation_and_update_are_one_incident_and_one_job(streamed):
     server, root = streamed.server, guided(streamed, TABLES)
     large_mistake(streamed, "DROP TABLE coupons; TRUNCATE visits; UPDATE products SET price = 0")
     streamed.run("UPDATE products SET price = 7 WHERE id = 1; DELETE FROM orders WHERE id = 5")
@@ -64,16 +62,17 @@ def test_drop_truncation_and_update_stay_one_incident_until_all_are_taken_back(s
     ]
     assert lines(search_page(streamed, only="updated"))[-1].startswith("dropped coupons; truncated visits")
 
-    page = root.get(guide(streamed.database, "table"))
-    assert "The same transaction also did this: updated 200 rows in products." in html.unescape(page.text)
-    submit(root, review(root, page), step="go", word="shop")
-    complete_queued()
+    accept_proposal(streamed, root, "table")
     assert (streamed.run("TABLE coupons"), streamed.run(VISITS)) == (["a"], ["a", "a", "b"])
-    assert list(map(str, open_incidents(server))) == ["A transaction updated 200 rows in products"]
-
-    accept_proposal(streamed, root, "rows")
     assert streamed.run("SELECT price FROM products ORDER BY id") == [7, *range(2, 201)]
     assert (streamed.run(IDS), open_incidents(server)) == ([1, 2, 3, 4], [])
+
+
+def test_incident_stays_open_if_only_its_dropped_table_is_recovered(streamed):
+    guided(streamed, TABLES)
+    large_mistake(streamed, "DROP TABLE coupons; UPDATE products SET price = 0")
+    streamed.recover(streamed.point("drop_table"), "shop", mode="existing", flags={"tables": ["coupons"]})
+    assert list(map(str, open_incidents(streamed.server))) == ["A transaction updated 200 rows in products"]
 
 
 def open_incidents(server):
@@ -168,17 +167,16 @@ def test_incident_stays_open_after_only_some_of_its_rows_were_reverted(streamed)
     assert [each.is_open for each in find_incidents([streamed.server])] == [True]
 
 
-def test_rows_that_went_with_a_dropped_column_are_named_and_come_back_in_a_second_step(streamed, call):
-    root = guided(streamed, TABLES)
-    large_mistake(streamed, "ALTER TABLE products DROP price; DELETE FROM coupons")
-    _, rows, *_ = advise(streamed.database, Situation.ROWS, by=streamed.user).proposals
+def test_repair_of_only_a_dropped_column_names_the_revert_that_includes_its_rows(streamed, call):
+    guided(streamed, TABLES)
+    found = large_mistake(streamed, "ALTER TABLE products DROP price; DELETE FROM coupons")
+    _, column, rows, *_ = advise(streamed.database, Situation.ROWS, by=streamed.user).proposals
     assert list(rows.tables) == ["public.coupons"]
-    accept_proposal(streamed, root, "rows")
-    assert streamed.run("SELECT sum(price) FROM products") == [sum(range(1, 201))]
-    for job in RestoreJob.objects.all():
-        assert "also deleted 1 row from coupons" in " ".join(job.warnings)
+    call("enqueue_repair", "shop", "--at", column.time, "--table", "products", "--column", "price", "--yes")
+    warnings = " ".join(complete_queued().warnings)
+    assert "also deleted 1 row from coupons" in warnings
 
-    options = shlex.split(re.search("another repair with `([^`]*)`", " ".join(job.warnings))[1])
-    assert call("enqueue_repair", "shop", *options, "--yes").code == 0
-    complete_queued()
+    streamed.revert(re.search(r"revert the transaction (\S+)\.", warnings)[1])
+    assert complete_queued().repair["transaction"] == found
+    assert streamed.run("SELECT sum(price) FROM products") == [sum(range(1, 201))]
     assert streamed.run("TABLE coupons") == ["a"]
