@@ -83,6 +83,8 @@ def _later_work(
 def _drop_all(session: Session, objects: list[DroppedObject]) -> str:
     """Drop all tables or none, and return "" or why not. Other objects stay if something uses them."""
     refusal = ""
+    if objects:
+        session.execute("DISCARD TEMP")  # The staged rows may have one of the types.
     with session.transaction():
         for one in reversed(objects):
             reason = attempt(session, one.drop) if one.drop.strip() else ""
