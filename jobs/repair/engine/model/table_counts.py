@@ -22,6 +22,7 @@ class TableReport:
     conflicts: int = 0
     added_columns: list[str] = field(default_factory=list)
     merged: int = 0
+    is_created: bool = False
 
     def __str__(self) -> str:
         return self.describe(is_preview=False)
@@ -33,9 +34,11 @@ class TableReport:
         parts += [f"the column {name} {would}added" for name in self.added_columns]
         if self.merged:
             parts.append(f"{self.merged:,} merged with later edits")
+        if self.is_created:
+            parts.append(f"the table {would}created")
         already = f" ({pluralize(self.unchanged, 'row')} already back)" if self.unchanged else ""
         return f"{self.name}: {', '.join(parts) or 'no changes'}{already}"
 
     @property
     def has_changes(self) -> bool:
-        return bool(self.inserted or self.updated or self.deleted or self.added_columns)
+        return bool(self.inserted or self.updated or self.deleted or self.added_columns or self.is_created)
