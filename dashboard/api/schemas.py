@@ -51,6 +51,7 @@ class RepairedTable(BaseModel):
     conflicts: int
     added_columns: list[str]
     merged: int = Field(0, description="Updated rows in which a value keeps a later edit of another part.")
+    is_created: bool = Field(False, description="Whether the table was dropped, and is created again.")
 
 
 class RepairConflict(BaseModel):

@@ -273,7 +273,9 @@ class Decision:
         has_chosen = self._policy.leave_out and (self._repair.transactions or len(self.parts) == 1)
         if (self._repair.until or is_mixed_set) and not has_chosen:
             return set()
-        return {part.id for part in self.parts if not _records_migrations(part.table)}
+        # A migration's record goes back together with what the migration dropped.
+        reverts_drop = any(table.is_created or table.added_columns for table in self._report.tables)
+        return {part.id for part in self.parts if reverts_drop or not _records_migrations(part.table)}
 
     def _remedies_for(self, conflict: Conflict) -> Iterator[Remedy]:
         for column in conflict.columns:

@@ -138,6 +138,7 @@ def _describe_effect(report: RepairReport) -> str:
     """Return a phrase such as "inserts 2 rows and updates 1 row"."""
     totals = Counter[tuple[str, str]]()
     for table in report.tables:
+        totals["creates", "table"] += table.is_created
         totals["adds", "column"] += len(table.added_columns)
         totals["inserts", "row"] += table.inserted
         totals["updates", "row"] += table.updated

@@ -58,7 +58,8 @@ class TableLine:
         """Phrases such as "12 to bring back"."""
         counts = self.counts
         verbs = {"bring back": counts.inserted, "restore": counts.updated, "delete": counts.deleted}
-        phrases = [f"{rows:,} to {verb}" for verb, rows in verbs.items() if rows]
+        phrases = ["is created again"] if counts.is_created else []
+        phrases += [f"{rows:,} to {verb}" for verb, rows in verbs.items() if rows]
         phrases += [f"gets back the column {name}" for name in counts.added_columns]
         if counts.merged:
             phrases.append(f"{counts.merged:,} merged with later edits")

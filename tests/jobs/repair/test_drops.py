@@ -241,6 +241,16 @@ def test_revert_is_recommended_for_a_drop_that_changed_other_rows(repairs):
     assert user.alarms() == []
 
 
+@pytest.mark.parametrize("drop", ["DROP TABLE posts", "ALTER TABLE users DROP phone"])
+def test_page_takes_back_the_record_of_a_migration_together_with_its_drop(repairs, drop):
+    user = Follower.start(repairs, SHOP)
+    user.shop.run(f"{drop}; DELETE FROM fields WHERE name = 'phone'; UPDATE django_migrations SET id = 2")
+    user.follow()
+    assert [each.mode for each in user.jobs] == ["preview", "repair"]
+    assert (user.shop.run(POSTS), user.shop.run(PHONES)) == (list(range(1, 31)), OLD_PHONES)
+    assert user.shop.run("TABLE django_migrations") == [1]
+
+
 def test_revert_creates_a_partitioned_table_with_its_trigger_and_row_security(repairs):
     shop = repairs.start(f"""{SHOP};
         CREATE TABLE "Log%" (id int PRIMARY KEY, user_id int REFERENCES users, double int GENERATED ALWAYS AS

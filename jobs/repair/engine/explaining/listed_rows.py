@@ -92,10 +92,10 @@ def _rows_query(staged: Staged, numbers: str, limit: int) -> str:
         o AS MATERIALIZED (SELECT {columns} FROM {staged.old} WHERE {is_listed}),
         n AS MATERIALIZED (SELECT {columns} FROM {staged.new} WHERE {is_listed}),
         p AS (
-            SELECT 'deleted' AS pgbr_kind, {columns} FROM {staged.plan} WHERE {is_listed}
+            SELECT 'deleted' AS pgbr_action, {columns} FROM {staged.plan} WHERE {is_listed}
             UNION ALL SELECT 'updated', * FROM o WHERE EXISTS (SELECT FROM n WHERE n.pgbr_n = o.pgbr_n)
             UNION ALL SELECT 'inserted', * FROM n WHERE NOT EXISTS (SELECT FROM o WHERE o.pgbr_n = n.pgbr_n))
-        SELECT pgbr_n, pgbr_commit, pgbr_kind, {sample_values("p", staged.names)}::bytea[],
+        SELECT pgbr_n, pgbr_commit, p.pgbr_action, {sample_values("p", staged.names)}::bytea[],
             {sample_values("n", staged.changed)}::bytea[], ARRAY[{differing(staged)}]::bool[],
             {title_values(staged)}
         FROM p JOIN listed USING (pgbr_n) LEFT JOIN o USING (pgbr_n) LEFT JOIN n USING (pgbr_n)

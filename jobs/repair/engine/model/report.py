@@ -306,6 +306,8 @@ class RepairReport:
     def locking_text(self) -> str:
         """A sentence that says whether the repair is expected to block writers."""
         needs_lock = any(one.updated or one.deleted or one.added_columns for one in self.tables)
+        if any(one.is_created for one in self.tables):
+            needs_lock = True  # A foreign key locks the table that it refers to.
         if self.conflicts and {group.kind for group in self.groups} != {"deleted"}:
             needs_lock = True  # Even a skipped update or delete is planned under the lock.
         if needs_lock or self.sequence_statements:

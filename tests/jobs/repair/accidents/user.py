@@ -22,7 +22,6 @@ CAUSES = {"missing": "deleted", "extra": "inserted", "wrong": "updated"}
 SIZE_FACTOR = 10  # Transactions whose row counts differ by more do not look like those of one script.
 PATIENCE = 10  # The user reverts at most this many transactions one by one.
 ADVICE_TO_SPLIT = re.compile("Revert the later ones first|fewer transactions at a time")
-ADVICE_FOR_COLUMN = re.compile("Bring the columns back with `([^`]+)`")
 
 
 @dataclass
@@ -147,8 +146,6 @@ class HistoryUser(User):
             for name in transactions:
                 self._revert([name])
             return
-        if not preview and (advice := ADVICE_FOR_COLUMN.search(said)):
-            preview, _ = self._preview(*shlex.split(advice[1]))
         if preview:
             self._apply(preview, _choices(preview.repair["result"]))
 
