@@ -80,7 +80,7 @@ class ConflictLine:
     is_folded: bool
     titles: list[str]
     is_passing: bool
-    blocker: Blocker | None
+    in_the_way: Blocker | None
 
 
 class Decision:

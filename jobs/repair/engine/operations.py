@@ -26,7 +26,6 @@ from jobs.repair.engine.explaining.cautions import (
     plan_risks,
 )
 from jobs.repair.engine.keys.key_sequences import positions_to_reach
-from jobs.repair.engine.merging.rows import merge_ahead
 from jobs.repair.engine.model.advice import PASSING, Advice
 from jobs.repair.engine.model.changes import Changes, TableChanges
 from jobs.repair.engine.model.report import HasConflicts, RepairReport
@@ -36,6 +35,7 @@ from jobs.repair.engine.planning import (
     trees,
 )
 from jobs.repair.engine.planning.conflicts import MAX_ROUNDS
+from jobs.repair.engine.planning.merged_rows import merge_ahead
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.dropped import all_references
 from jobs.repair.engine.staging.fit import Hints

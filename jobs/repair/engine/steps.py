@@ -22,13 +22,13 @@ from jobs.repair.engine.explaining.cautions import (
 )
 from jobs.repair.engine.explaining.skipped import with_skipped
 from jobs.repair.engine.keys import reissued_keys, reused_keys
-from jobs.repair.engine.merging import rows as merging
 from jobs.repair.engine.model.changes import TEXT_SETTINGS, Changes
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.planning import (
     counters,
     edited_keys,
+    merged_rows,
     remaining_inserts,
     violations,
 )
@@ -101,7 +101,7 @@ def planned(
     live = [staged.live.table for staged in tables]
     references = dropped.all_references(session, tables)
     with catalog.seeing_all_rows(session, live):
-        merging.merge_updates(session, tables)
+        merged_rows.merge_updates(session, tables)
         statements: list[str] = []
         for staged in tables:
             numbers = counters.changed_counters(staged, references)
@@ -145,7 +145,7 @@ def explained(
         warnings += policy.selector.warnings
         notes += policy.selector.notes
     for staged, counts in zip(chosen.tables, report.tables, strict=True):
-        report.risks.extend(merging.risks(staged))
+        report.risks.extend(merged_rows.risks(staged))
         warnings += fit_warnings(staged)
         notes += type_notes(session, staged)
         report.unselected.extend(summary.similar_changes(staged, changes.others))

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from psycopg import sql
 
-from jobs.repair.engine.merging.rows import merge_histories
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.planning import counters, matching
+from jobs.repair.engine.planning.merged_rows import merge_histories
 from jobs.repair.engine.staging.sets import LINKS, hashed_joins, link_changes
 from jobs.repair.engine.staging.staged import Staged, describe_changes
 from jobs.repair.engine.tables import catalog
