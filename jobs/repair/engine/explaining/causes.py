@@ -55,7 +55,8 @@ def _dependent_rows(
     if conflict.template == reasons.PARENT_SKIPPED:
         yield rows
     for key in references:
-        parent, child = by_oid.get(key.parent.root), by_oid.get(key.child.root)
+        parent = by_oid.get(key.parent.root)
+        child = by_oid.get(key.child.root)
         if parent is None or child is None:
             continue
         if child is staged and conflict.reason in [one.format(key.parent.name) for one in OF_PARENTS]:

@@ -68,12 +68,15 @@ def split_sections(versions: Versions) -> list[Section]:
     sections = []
     old_start = new_start = live_start = 0
     for at in sorted(in_old.keys() & in_live.keys()):
-        old_at, live_at = in_old[at], in_live[at]
+        old_at = in_old[at]
+        live_at = in_live[at]
         sections.append(
             Section(live_start, old[old_start:old_at], new[new_start:at], live[live_start:live_at])
         )
         sections.append(Section(live_at, [new[at]], [new[at]], [new[at]]))
-        old_start, new_start, live_start = old_at + 1, at + 1, live_at + 1
+        old_start = old_at + 1
+        new_start = at + 1
+        live_start = live_at + 1
     sections.append(Section(live_start, old[old_start:], new[new_start:], live[live_start:]))
     return sections
 
@@ -132,7 +135,8 @@ def _certain_matches(base: Sequence[str], other: Sequence[str]) -> dict[int, int
 
 def _is_certain(ours: str, theirs: str, at: int, match: int, common: int) -> bool:
     """Return whether every alignment of `common` lines gives the line `at` a position this match."""
-    before, after = ours[:at], ours[at + 1 :]
+    before = ours[:at]
+    after = ours[at + 1 :]
     if LCSseq.similarity(before + after, theirs, score_cutoff=common):
         return False
     # A line can move only as far as lines were deleted or inserted.

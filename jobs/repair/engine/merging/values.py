@@ -77,7 +77,8 @@ def still_has_mistake(versions: Versions) -> bool:
     """
     old, new, live = (WORD.findall(text) for text in versions)
     if versions.old.startswith(("[", "{")):
-        lost, wrong = set(old) - set(new), set(new) - set(old)
+        lost = set(old) - set(new)
+        wrong = set(new) - set(old)
         if lost.difference(live) or wrong.intersection(live):
             return True
     if max(len(old), len(new), len(live)) > MAX_WORDS:
