@@ -60,16 +60,30 @@ def whole_database(evidence: Evidence, steps: Steps) -> Proposal:
     )
 
 
-def lost_tables(steps: Steps, title: str) -> Proposal:
+def remaining_parts(incident: Incident, steps: Steps) -> list[Incident]:
+    """Return the parts of a burst that a recovery of its lost tables does not take back."""
+    return [part for part in incident.parts if not steps.lost or set(part.tables) - set(steps.lost)]
+
+
+def lost_tables(incident: Incident, steps: Steps) -> Proposal:
     tables = list(steps.lost)
+    title = str(incident)
     warnings = list(steps.warnings)
     staying = steps.altered | steps.migrations.difference(tables)
+    for part in remaining_parts(incident, steps):
+        if part.transaction:
+            title = incident.statements
+            staying.difference_update(part.tables)
+            warnings.append(
+                f"The same burst also {part.transaction.summary}. Afterwards, click Restore again to take "
+                "that back."
+            )
     if steps.takes_back_record:
         tables += sorted(staying)
     elif staying:
         warnings.append(
-            f"The same burst changed {_names(staying)}. Those changes stay, unless you recover the whole "
-            "database."
+            f"The same burst changed {_names(staying)}. Those changes stay. You can revert changed rows "
+            "afterwards, but only a recovery of the whole database takes back other definitions."
         )
     until = steps.tables_time
     return Proposal(
@@ -94,7 +108,7 @@ def recovery_before(database: Database, point_id: str, *, by: User) -> Proposal 
             with suppress(*WAL_ERRORS):
                 evidence.live = read_live_counts(database, count=False)
             steps = read_steps(evidence, incident)
-            return lost_tables(steps, str(incident)) if steps.lost else None
+            return lost_tables(incident, steps) if steps.lost else None
     return None
 
 
@@ -121,7 +135,7 @@ def find_reset(evidence: Evidence, incident: Incident, steps: Steps) -> Reset | 
     except WAL_ERRORS as error:
         evidence.notes.append(f"pgbr could not check whether new rows have taken old keys. {error}")
         return None
-    proposal = whole_database(evidence, steps) if is_whole else lost_tables(steps, "")
+    proposal = whole_database(evidence, steps) if is_whole else lost_tables(incident, steps)
     if not is_whole and len(steps.lost) == len(proposal.tables) and starts_alone(incident, steps):
         proposal = replace(proposal, point=incident.point, time="")
     reason = f"New rows have taken old keys of {_names([table.key for table in reused])}."

@@ -11,7 +11,7 @@ from jobs.alarms.routine import ONE_ACCIDENT
 from jobs.catalog.backup_queries import taken_at
 from jobs.guide.counts import Loss
 from jobs.guide.evidence import Evidence, is_plain
-from jobs.guide.going_back import find_reset, lost_tables, starts_alone, whole_database
+from jobs.guide.going_back import find_reset, lost_tables, remaining_parts, starts_alone, whole_database
 from jobs.guide.proposal import Proposal, Situation, clock, situation_of
 from jobs.guide.steps import Steps, read_steps
 from jobs.models import BackupJob
@@ -160,15 +160,14 @@ def _for_burst(
             yield replace(proposal, warnings=[*proposal.warnings, *steps.warnings])
         return
     if steps.lost:
-        recovery = lost_tables(steps, str(incident))
+        recovery = lost_tables(incident, steps)
         warnings = [*_incident_warnings(evidence, incident), *recovery.warnings]
         recovery = replace(recovery, warnings=warnings, may_reuse_keys=True)
         if all_exist:
             loss = f"Rows that were added during the burst, and that it then removed. {REUSED_KEYS}"
             yield _of_tables(replace(recovery, job="repair", mode="", method=INSERTS, loss=loss), steps.lost)
         yield recovery
-    remaining = [part for part in incident.parts if not steps.lost or set(part.tables) - set(steps.lost)]
-    for part in remaining[:MAX_EACH]:
+    for part in remaining_parts(incident, steps)[:MAX_EACH]:
         yield replace(next(_for_member(evidence, part, situation)), is_part=bool(steps.lost))
 
 

@@ -41,7 +41,15 @@ class TableLine:
 
     @property
     def planned_titles(self) -> Titles:
-        return _titles([row for row in self.rows if not (row.conflict or row.stays)])
+        return _titles([row for row in self._planned_rows if row.action != "delete"])
+
+    @property
+    def deleted_titles(self) -> Titles:
+        return _titles([row for row in self._planned_rows if row.action == "delete"])
+
+    @property
+    def _planned_rows(self) -> list[Sample]:
+        return [row for row in self.rows if not (row.conflict or row.stays)]
 
     @property
     def conflict_titles(self) -> Titles:
@@ -55,9 +63,9 @@ class TableLine:
 
     @property
     def planned(self) -> list[str]:
-        """Phrases such as "12 to bring back"."""
+        """Phrases such as "12 to bring back". The rows to delete follow with their own titles."""
         counts = self.counts
-        verbs = {"bring back": counts.inserted, "restore": counts.updated, "delete": counts.deleted}
+        verbs = {"bring back": counts.inserted, "restore": counts.updated}
         phrases = ["is created again"] if counts.is_created else []
         phrases += [f"{rows:,} to {verb}" for verb, rows in verbs.items() if rows]
         phrases += [f"gets back the column {name}" for name in counts.added_columns]

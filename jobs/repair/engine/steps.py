@@ -119,7 +119,7 @@ def planned(
         report = causes.with_dependents(session, tables, references, summary.count_rows(session, tables))
         for index, staged in enumerate(tables):
             counts = report.tables[index] = replace(report.tables[index], is_created=staged.is_created)
-            if staged.distrusts_keys and counts.conflicts:
+            if staged.distrusts_keys and counts.conflicts and not staged.is_created:
                 report.doubted.append(counts.name)
         advice_facts.add_column_facts(tables, references, report, can_adjust=policy.can_adjust)
         report.dependent.extend(advice_facts.dependent_tables(session, tables, report))

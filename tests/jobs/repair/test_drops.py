@@ -251,6 +251,29 @@ def test_page_takes_back_the_record_of_a_migration_together_with_its_drop(repair
     assert user.shop.run("TABLE django_migrations") == [1]
 
 
+def test_drops_of_separate_transactions_are_proposed_one_after_the_other(repairs):
+    user = Follower.start(repairs, SHOP)
+    user.shop.run("ALTER TABLE users DROP phone")
+    user.shop.run("DROP TABLE posts")
+    user.follow()
+    (first,) = user.proposals
+    assert "The same burst also dropped column phone" in first
+    assert "whole database" not in first
+    user.follow()
+    assert (user.shop.run(POSTS), user.shop.run(PHONES)) == (list(range(1, 31)), OLD_PHONES)
+    assert user.alarms() == []
+
+
+def test_preview_names_the_rows_that_it_deletes_and_doubts_no_key_of_a_dropped_table(repairs):
+    user = Follower.start(repairs, SHOP)
+    mistake = user.shop.commit("DROP TABLE posts; DELETE FROM fields; INSERT INTO fields VALUES ('fax')")
+    user.shop.run("DELETE FROM users WHERE id = 1")
+    page = re.sub("<[^>]*>", "", user.page_of(repairs.repair("--transaction", mistake, "--preview")))
+    assert "fields 2 to bring back: name, phone; 1 to delete: fax" in page
+    assert "posts is created again, 29 to bring back" in page
+    assert "Same key, same row" not in page
+
+
 def test_revert_creates_a_partitioned_table_with_its_trigger_and_row_security(repairs):
     shop = repairs.start(f"""{SHOP};
         CREATE TABLE "Log%" (id int PRIMARY KEY, user_id int REFERENCES users, double int GENERATED ALWAYS AS

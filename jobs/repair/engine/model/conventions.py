@@ -87,7 +87,7 @@ MIGRATION_TABLES = frozenset({
     "__diesel_schema_migrations", "__drizzle_migrations", "__EFMigrationsHistory", "_prisma_migrations",
     "_sqlx_migrations", "alembic_version", "databasechangelog", "django_migrations",
     "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
-    "migrations", "schema_migrations", "SequelizeMeta",
+    "migrations", "schema_migrations", "schema_version", "SequelizeMeta",
 })  # fmt: skip
 # A log's name has one of the first words and none of the others, as in django_admin_log, PaperTrail's
 # versions and Spatie's activity_log. Events, journals and revisions often are the data itself.
