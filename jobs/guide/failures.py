@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 
 from django.contrib.auth.models import User
@@ -17,6 +18,10 @@ from jobs.pitr.servers import recorded_server
 
 REMEMBERED = timedelta(days=1)
 MAX_JOBS = 100
+# A lock, a lost worker or a lost connection says nothing about the way that a job took.
+INTERRUPTED = re.compile(
+    r"Another session holds a lock|^Stalled |on the target was lost|connection was lost|SQLSTATE (08|40|57)"
+)
 
 
 def failed_attempt(proposal: Proposal, target: Database, *, by: User) -> RestoreJob | None:
@@ -31,6 +36,11 @@ def failed_attempt(proposal: Proposal, target: Database, *, by: User) -> Restore
             has_failed = job.status == Status.FAILED and not job.repair_record.stopped_by_conflicts
             return job if has_failed else None
     return None
+
+
+def was_interrupted(job: RestoreJob) -> bool:
+    """Return whether a failed job can succeed if it is only started again."""
+    return INTERRUPTED.search(job.error or "") is not None
 
 
 def _carries_out(job: RestoreJob, proposal: Proposal) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from django.contrib.auth.models import User
@@ -13,7 +13,7 @@ from dashboard.pages.common.views import USER_ERRORS
 from dashboard.pages.pitr.recovery_form import name_at
 from dashboard.pages.pitr.time_form import has_wal_without_key
 from jobs.catalog.encryption import needs_private_key
-from jobs.guide.failures import failed_attempt
+from jobs.guide.failures import failed_attempt, was_interrupted
 from jobs.guide.proposal import Proposal
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
 from jobs.pitr.recovery.latest import Moment
@@ -31,7 +31,7 @@ NOT_YET = "They run on the next page, which asks for more."
 
 @dataclass(frozen=True)
 class Verdict:
-    """What is known about a proposal's job. It cannot be recommended with a `problem` or a `failed` job."""
+    """What is known about a proposal's job. It cannot be recommended with a `problem`."""
 
     summary: str = ""
     problem: str = ""
@@ -40,13 +40,17 @@ class Verdict:
 
 @dataclass(frozen=True)
 class Checker:
-    """Checks the proposals for the database `source`, with the orders that their forms would submit."""
+    """Checks the proposals for the database `source`, with the orders that their forms would submit.
+
+    The next way often loses more, so a failed job leads to it only if the user `wants_next_way`.
+    """
 
     source: Database
     server: PitrServer | None
     target: Database
     by: User
     creates_roles: bool
+    wants_next_way: bool
 
     def first_that_passes(self, proposals: Sequence[Proposal]) -> tuple[Proposal | None, dict[int, Verdict]]:
         """Return the first proposal, or the next way if that fails, and the verdicts by position."""
@@ -54,14 +58,16 @@ class Checker:
         for place, proposal in enumerate(proposals):
             if place and not proposal.can_replace(proposals[0]):
                 continue
-            verdict = verdicts[place] = self._verdict(proposal)
-            if not (verdict.problem or verdict.failed):
+            failed = failed_attempt(proposal, self.target, by=self.by)
+            if failed and self.wants_next_way and not was_interrupted(failed):
+                verdicts[place] = Verdict(failed=failed)
+                continue
+            verdicts[place] = replace(self._verdict(proposal), failed=failed)
+            if not verdicts[place].problem:
                 return proposal, verdicts
         return None, verdicts
 
     def _verdict(self, proposal: Proposal) -> Verdict:
-        if failed := failed_attempt(proposal, self.target, by=self.by):
-            return Verdict(failed=failed)
         if self._needs_input(proposal):
             return Verdict(NOT_YET)
         try:

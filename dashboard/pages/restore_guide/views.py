@@ -66,7 +66,9 @@ def guide_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
     database = get_object_or_404(visible_to(by, Database.objects.select_related("user")), pk=database_id)
     if failed := requested_row(request, "after", RestoreJob):
         situation, incident = question_after(failed)
-        return redirect(f"{request.path}?{urlencode({'what': situation, 'incident': incident})}")
+        return redirect(
+            f"{request.path}?{urlencode({'what': situation, 'incident': incident, 'next_way': 1})}"
+        )
     if request.GET.get("what") not in Situation.values:
         return _render_question(request, database)
     situation = Situation(request.GET["what"])
@@ -119,7 +121,9 @@ def _render_proposals(
     recommended = advice.recommended
     verdicts: dict[int, Verdict] = {}
     if recommended and target and recommended.job != "search":
-        checker = Checker(database, advice.server, target, current_user(request), creates_roles=is_lost)
+        checker = Checker(
+            database, advice.server, target, current_user(request), is_lost, "next_way" in request.GET
+        )
         recommended, verdicts = checker.first_that_passes(advice.proposals)
         context["none_passes"] = recommended is None
     proposals: list[tuple[Any, ...]] = []
