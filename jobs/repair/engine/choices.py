@@ -97,6 +97,9 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
     if lister:
         lister.add(selected)
     _settle_rows(session, chosen.tables, policy, left)
+    for staged in chosen.tables:  # An empty table would hide from the application that its rows are missing.
+        is_left_out = staged.is_cut or staged not in selected
+        staged.is_unwanted = staged.is_created and is_left_out and not staged.has_inserts
     chosen.left_out += [staged.live.name for staged in selected if staged.is_cut]
     chosen.warnings = left.warnings
     chosen.risks = left.risks

@@ -129,6 +129,9 @@ def reverse_changes(
             staged.adjusted = [staged.fit.renamed.get(name, name) for name in adjusted]
         for staged, kept_columns in zip(tables, state.get("kept", ()), strict=False):
             staged.kept = [staged.fit.renamed.get(name, name) for name in kept_columns]
+        if not journal.is_restored:
+            for staged, loosened in zip(tables, state.get("loosened", ()), strict=False):
+                staged.loosened = loosened
         for staged in tables:
             require_fit(session, staged)
             refuse_second_time(staged, policy)
@@ -143,6 +146,10 @@ def reverse_changes(
         prepare_planning(session, tables)
         started = _lock(session, tables, flags)
         positions = sequences.furthest_positions(session, journal.sequences)
+        present = {one.key for one in sequences.current_positions(session, positions)}
+        recreated = objects.keys_of(earlier, "SEQUENCE") + [
+            one.key for one in positions if one.key not in present
+        ]
         following = replace(journal, sequences=positions, generation=journal.generation + 1)
         if journal.is_restored:
             objects.unlink(session, earlier)
@@ -166,7 +173,6 @@ def reverse_changes(
                 for staged in tables:
                     report.warnings.extend(columns.drop_emptied(session, staged, journal.definitions))
         # The tables to drop must exist while their sequences are looked up.
-        recreated = objects.keys_of(earlier, "SEQUENCE")
         to_reach = positions_to_reach(session, tables, positions, issued=positions, restarted=recreated)
         if journal.is_restored:
             report.warnings.extend(objects.drop_created(session, earlier, tables, journal.definitions or {}))
@@ -210,7 +216,10 @@ def _repair(
         if not report.has_changes:
             return report, None
         journals.create_schema(session, journal)
-        kept = _write(session, tables, references, report, journal, is_locked=is_locked)
+        counts = [one for one, staged in zip(report.tables, tables, strict=True) if not staged.is_unwanted]
+        tables = objects.drop_unwanted(session, tables)
+        written = replace(report, tables=counts)  # It shares its list of risks with the report.
+        kept = _write(session, tables, references, written, journal, is_locked=is_locked)
     report = _recorded(report, risks)
     _, oid = _save(session, journal, tables, kept, _timed(report, locked_at), policy)
     sequences.advance(session, _positions_to_reach(session, tables, changes))
@@ -309,6 +318,7 @@ def _save(
         "allow_overlaps": policy.allow_overlaps,
         "merge_values": policy.merge_values,
         "adjusted": [staged.adjusted for staged in tables],
+        "loosened": [staged.loosened for staged in tables],
         "report": report.as_dict(),
         "warnings": report.warnings,
     }

@@ -6,7 +6,9 @@ session sees it until the commit. Whatever would lock another table waits until 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from jobs.repair.engine.model.changes import DroppedObject, TableChanges
 from jobs.repair.engine.staging.fit import live_tables
@@ -32,6 +34,9 @@ from pgbr.util.text import format_names, pluralize, quote_identifier
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 FOREIGN_KEY = "FK CONSTRAINT"
+NAME = r'(?:(?:"[^"]*")+|[^\s".(]+)'
+PARENT = re.compile(rf"(?<=\) REFERENCES ){NAME}\.{NAME}(?=\()")
+STAND_IN = "pgbr_stand_in"
 
 
 def create_early(
@@ -82,16 +87,26 @@ def _is_incomplete(session: Session, changes: TableChanges) -> bool:
 
 
 def find_future_references(session: Session, staged: Staged) -> None:
-    """Find the foreign keys that a created table will get. Each locks its parent, so they are not kept."""
-    keys = [one for one in staged.pending if one.kind == FOREIGN_KEY and one.is_own]
-    if not keys:
+    """Find the foreign keys that a created table will get."""
+    staged.future_references = []
+    for one in staged.pending:
+        if one.kind == FOREIGN_KEY and one.is_own:
+            with session.transaction(force_rollback=True):
+                staged.future_references += _try_on_stand_in(session, staged, one.sql)
+
+
+def _try_on_stand_in(session: Session, staged: Staged, statement: str) -> Iterator[Reference]:
+    """Add a foreign key to an empty copy of its parent, because the real one would stop its writers."""
+    parent = PARENT.search(statement)
+    if parent is None:
         return
+    stand_in = catalog.quoted((staged.live.table.schema, STAND_IN))
     present = catalog.references(session, [staged.live.table])
-    with session.transaction(force_rollback=True):
-        for key in keys:
-            attempt(session, key.sql)
-        found = catalog.references(session, [staged.live.table])
-    staged.future_references = [key for key in found if key not in present]
+    redirected = statement[: parent.start()] + stand_in + statement[parent.end() :]
+    attempt(session, f"CREATE TABLE {stand_in} (LIKE {parent[0]} INCLUDING INDEXES); {redirected}")
+    for key in catalog.references(session, [staged.live.table]):
+        if key not in present:
+            yield replace(key, parent=catalog.end_at(session, parent[0], key.parent.columns))
 
 
 def all_references(session: Session, tables: Sequence[Staged]) -> list[Reference]:

@@ -29,6 +29,7 @@ def require_fit(session: Session, staged: Staged) -> None:
     if staged.kinds:
         refuse_swapped(session, staged.changes, staged.live, staged.fit.hints)
         _require_columns(staged)
+        _require_key_for_missing(staged)
     if staged.fit.unfit:
         _forget_unfit(session, staged)
     _require_lengths(session, staged)
@@ -64,6 +65,15 @@ def _require_columns(staged: Staged) -> None:
         is_compared = not staged.live.key or (staged.has_deletes and not unfit.is_dropped)
         if unfit.refusal and (is_compared or name in _written(staged)):
             raise JobFailed(unfit.refusal)
+
+
+def _require_key_for_missing(staged: Staged) -> None:
+    if staged.missing and not staged.live.key:
+        names = format_names(column.name for column in staged.missing)
+        raise JobFailed(
+            f"{staged.live.name} has no primary key, so pgbr cannot tell which row gets which value of "
+            f"{names}. Recover the table, or leave it out with `--keep-table`."
+        )
 
 
 def _forget_unfit(session: Session, staged: Staged) -> None:

@@ -86,7 +86,8 @@ class Staged:
     6. Writing. `writing.rows.write_rows` carries out the plan.
 
     `dropped` has already `created` the objects that the plan needs, and the others are `pending`. It also
-    finds the `future_references` among those, and adds `remarks`, which are warnings.
+    finds the `future_references` among those, and adds `remarks`, which are warnings. A created table that
+    `is_unwanted` is only planned with. `loosened` are the added columns that an Undo has had to keep.
 
     `missing` are the dropped columns to create, `changed` the columns in which `old` and `new` differ, and
     `adjusted` the counters. `reused_key_conditions` are from `reissued_keys`, by the OID of each table.
@@ -113,6 +114,8 @@ class Staged:
     pending: list[DroppedObject] = field(default_factory=list)
     future_references: list[Reference] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
+    is_unwanted: bool = False
+    loosened: list[str] = field(default_factory=list)
     fit: Fit = field(default_factory=Fit)
     changed: list[str] = field(default_factory=list)
     selected_columns: list[str] = field(default_factory=list)
@@ -168,7 +171,7 @@ class Staged:
 
     @property
     def is_created(self) -> bool:
-        return any(one.kind == "TABLE" for one in self.created)
+        return not self.is_unwanted and any(one.kind == "TABLE" for one in self.created)
 
     @property
     def kinds(self) -> set[str]:

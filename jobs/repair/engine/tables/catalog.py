@@ -124,6 +124,10 @@ FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid JOIN pg_class p ON p.
 WHERE k.contype = 'f' AND k.conparentid = 0 AND {ENFORCED}
 AND ARRAY[{ROOT.format("c.oid")}, {ROOT.format("p.oid")}] && %s::oid[] ORDER BY k.oid
 """
+END = f"""
+SELECT {ROOT.format("p.oid")}::bigint, p.oid::regclass::text, {SOURCE.format("p")}, {SCOPE.format("p.oid")}
+FROM pg_class p WHERE p.oid = %s::regclass
+"""
 NO_ACTION, CASCADE = "a", "c"  # as in pg_constraint.confupdtype
 RESTRICTED = """
 SELECT oid::bigint FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)
@@ -318,6 +322,12 @@ def references(session: Session, tables: Iterable[Table]) -> list[Reference]:
     """Return the foreign keys from and to these tables and their partitions."""
     rows = session.execute(FOREIGN_KEYS, [[table.oid for table in tables]])
     return [Reference(row[0], row[1], row[2], End(*row[3:8]), End(*row[8:13]), *row[13:]) for row in rows]
+
+
+def end_at(session: Session, table: str, columns: list[str]) -> End:
+    """Return the end that a foreign key would have in a table, whose name is given as in SQL."""
+    ((root, name, source, scope),) = session.execute(END, [table])
+    return End(root, name, source, scope, columns)
 
 
 def restricted_tables(session: Session, tables: Sequence[Table]) -> list[Table]:

@@ -16,6 +16,7 @@ from pgbr.postgres.client.quoted_values import NAMING_CLASSES, mark_error
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 
 LOCK_ERRORS = (errors.LockNotAvailable, errors.DeadlockDetected)
+REFUSALS = (ProgrammingError, IntegrityError, DataError, InternalError, errors.ObjectNotInPrerequisiteState)
 NAME_ERRORS = (errors.UndefinedFunction, errors.UndefinedTable, errors.UndefinedObject)
 ROLE_ADVICE = (
     "Add the database to pgbr again with such a role's credentials, and select that with `--into`. If the "
@@ -44,7 +45,7 @@ def attempt(session: Session, statement: str) -> str:
     try:
         with session.transaction():
             session.execute(statement)
-    except (ProgrammingError, IntegrityError, DataError, InternalError) as error:
+    except REFUSALS as error:
         return error_without_values(error)
     return ""
 

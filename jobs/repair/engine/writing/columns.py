@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from jobs.repair.engine.staging.staged import Staged, has_rows
@@ -29,6 +30,8 @@ AND NOT EXISTS (SELECT FROM pg_depend p WHERE (p.classid, p.objid, p.deptype) = 
 UNION ALL SELECT 'the privileges on ' || o.identity, md5(concat(attacl))
 FROM columns, pg_identify_object('pg_class'::regclass, attrelid, attnum) o WHERE is_root OR attacl IS NOT NULL
 """
+REQUIRES_VALUES = re.compile(r"ALTER TABLE .* (SET NOT NULL$|ADD GENERATED )", re.DOTALL)
+KEY_NAME = re.compile(r"ADD CONSTRAINT (.+) FOREIGN KEY ")
 
 
 def add_missing(session: Session, staged: Staged) -> None:
@@ -39,10 +42,24 @@ def add_missing(session: Session, staged: Staged) -> None:
 
 def complete_added(session: Session, staged: Staged) -> Iterator[FoundRisk]:
     """Restore the defaults, constraints and indexes of the added columns, and yield those that fail."""
-    for statement in dict.fromkeys(one for column in staged.missing for one in column.statements):
+    statements = [one for column in staged.missing for one in column.statements]
+    for statement in dict.fromkeys([*statements, *_removed_by_undo(session, staged)]):
         if reason := attempt(session, statement):
             message = f"This statement for an added column failed ({reason}): {statement.strip()}"
             yield FoundRisk("incomplete-column", message, [staged.live.name])
+
+
+def _removed_by_undo(session: Session, staged: Staged) -> Iterator[str]:
+    """Yield the statements that `allow_nulls` took back, for the columns that the Undo then had to keep."""
+    for column in staged.changes.dropped:
+        if column.name not in staged.loosened:
+            continue
+        keys = catalog.references(session, [staged.live.table])
+        for statement in column.statements:
+            name = KEY_NAME.search(statement)
+            is_lost_key = name and all(key.name != name[1].strip('"') for key in keys)
+            if is_lost_key or REQUIRES_VALUES.match(statement):
+                yield statement
 
 
 def allow_nulls(session: Session, staged: Staged) -> None:
@@ -82,6 +99,7 @@ def drop_emptied(session: Session, staged: Staged, restored: dict[str, str] | No
         else:
             reason = attempt(session, statement)
         if reason:
+            staged.loosened.append(column.name)
             yield (
                 f"The column {column.name} of {staged.live.name} was kept, because {reason}. It lacks the "
                 "repaired values, accepts NULL, and has lost any identity and foreign keys to it. To drop "

@@ -34,6 +34,21 @@ def complete(session: Session, tables: Sequence[Staged]) -> Iterator[FoundRisk]:
         staged.created = [one for one in staged.changes.objects if one in created]
 
 
+def drop_unwanted(session: Session, tables: Sequence[Staged]) -> list[Staged]:
+    """Drop what was created only to plan with the tables that are left out, and return the other tables."""
+    wanted = [staged for staged in tables if not staged.is_unwanted]
+    created: list[DroppedObject] = []
+    for staged in tables:
+        if staged.is_unwanted:
+            created += staged.created
+    for one in reversed(_in_order(created)):
+        if one.drop.strip() and attempt(session, one.drop):
+            for staged in wanted:  # One of them uses it, so their Undo drops it.
+                if one in staged.pending:
+                    staged.created.append(one)
+    return wanted
+
+
 def keys_of(tables: Iterable[TableChanges], kind: str) -> list[RelationKey]:
     """Return the names of the objects of one kind, such as "TABLE", that a repair has created."""
     return [(one.schema, one.name) for one in _objects_of(tables) if one.kind == kind]
