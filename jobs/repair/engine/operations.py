@@ -66,6 +66,7 @@ from jobs.target.tables import journal as journals
 from jobs.target.tables import sequences
 from jobs.target.tables.journal import Journal, SequencePosition
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names
 
@@ -125,13 +126,7 @@ def reverse_changes(
         for index, table in enumerate(earlier):
             changes = replace(table, objects=[]) if journal.is_restored else table  # Only a Redo creates.
             tables.append(stage(session, index, changes, load, Hints(is_undo=True)))
-        for staged, adjusted in zip(tables, state.get("adjusted", ()), strict=False):
-            staged.adjusted = [staged.fit.renamed.get(name, name) for name in adjusted]
-        for staged, kept_columns in zip(tables, state.get("kept", ()), strict=False):
-            staged.kept = [staged.fit.renamed.get(name, name) for name in kept_columns]
-        if not journal.is_restored:
-            for staged, loosened in zip(tables, state.get("loosened", ()), strict=False):
-                staged.loosened = loosened
+        _recall_columns(tables, journal)
         for staged in tables:
             require_fit(session, staged)
             refuse_second_time(staged, policy)
@@ -146,10 +141,7 @@ def reverse_changes(
         prepare_planning(session, tables)
         started = _lock(session, tables, flags)
         positions = sequences.furthest_positions(session, journal.sequences)
-        present = {one.key for one in sequences.current_positions(session, positions)}
-        recreated = objects.keys_of(earlier, "SEQUENCE") + [
-            one.key for one in positions if one.key not in present
-        ]
+        recreated = _recreated_sequences(session, earlier, positions)
         following = replace(journal, sequences=positions, generation=journal.generation + 1)
         if journal.is_restored:
             objects.unlink(session, earlier)
@@ -183,6 +175,27 @@ def reverse_changes(
         saved, _ = _save(session, following, tables, kept, _timed(report, started), policy)
         sequences.advance(session, to_reach)
         return saved
+
+
+def _recall_columns(tables: Sequence[Staged], journal: Journal) -> None:
+    """Mark the columns that the journal's writer adjusted, kept or loosened."""
+    state = journal.repair or {}
+    for staged, adjusted in zip(tables, state.get("adjusted", ()), strict=False):
+        staged.adjusted = [staged.fit.renamed.get(name, name) for name in adjusted]
+    for staged, kept_columns in zip(tables, state.get("kept", ()), strict=False):
+        staged.kept = [staged.fit.renamed.get(name, name) for name in kept_columns]
+    if not journal.is_restored:
+        for staged, loosened in zip(tables, state.get("loosened", ()), strict=False):
+            staged.loosened = loosened
+
+
+def _recreated_sequences(
+    session: Session, tables: Sequence[TableChanges], positions: Sequence[SequencePosition]
+) -> list[RelationKey]:
+    """Return the sequences that start anew, with a created table or a column. Call this before writing."""
+    present = {one.key for one in sequences.current_positions(session, positions)}
+    missing = [one.key for one in positions if one.key not in present]
+    return objects.keys_of(tables, "SEQUENCE") + missing
 
 
 def journal_report(journal: Journal) -> RepairReport:
