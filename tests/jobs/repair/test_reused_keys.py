@@ -38,7 +38,7 @@ TABLES = ("--table", "users", "orders")
 def test_new_user_does_not_get_a_strangers_orders(make_live, mistake, owners, period):
     live = make_live(SITE)
     live.run(mistake)
-    assert "its parent in public.users has a conflict" in failure(live, *TABLES, *period).error
+    assert " dependent row" in failure(live, *TABLES, *period).error
     row = repair(live, *TABLES, *period, "--skip-conflicts")
     assert live.ask(OWNERS) == owners
     assert "--column" not in warned(row)
