@@ -188,10 +188,11 @@ def test_skipped_conflicts_leave_the_job_unfinished_without_an_alert(repairs):
 def test_change_to_an_unlogged_table_leaves_the_job_unfinished(repairs, change, risks):
     shop = repairs.start(f"{PRICES}; CREATE UNLOGGED TABLE carts AS SELECT 1 AS items")
     mistake = shop.commit(f"{WRONG_PRICES}; {change}")
-    if change.startswith("DELETE"):
+    if change.startswith("DELETE"):  # The statistics can be ten seconds late.
         until(
             lambda: shop.run("SELECT pg_stat_get_tuples_deleted('carts'::regclass)") == [1], "the statistics"
         )
+        shop.admin("SELECT pg_stat_reset_single_table_counters('carts'::regclass)")
     assert risks_of(repairs.repair(*each(mistake), "--accept=unlogged-changes")) == risks
     assert shop.run("SELECT price FROM products ORDER BY id") == [20, 8]
 

@@ -15,10 +15,15 @@ from pgbr.util.text import format_names
 # A deleted row leaves no readable trace, so only the statistics can rule a delete out. TRUNCATE rewrites the
 # table's row in pg_class.
 UNLOGGED = f"""
-SELECT nspname || '.' || relname, c.oid::regclass::text,
+SELECT nspname || '.' || relname, c.oid::regclass::text, c.oid::bigint,
     pg_stat_get_tuples_deleted(c.oid) > 0, c.xmin::text::bigint = ANY (%s::bigint[])
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relpersistence = 'u' AND relkind = 'r' AND {is_not_undo("relname")} ORDER BY 1
+"""
+# The statistics can be seconds late. If they show no update either, a missing first row was deleted.
+LOST_FIRST_ROW = """
+SELECT 1 WHERE pg_relation_size({oid}) > 0 AND pg_stat_get_tuples_updated({oid}) = 0
+AND NOT EXISTS (SELECT FROM ONLY {table} WHERE ctid = '(0,1)')
 """
 UNCHECKED = "Any rows that the mistake deleted from these unlogged tables do not come back: {}."
 
@@ -36,7 +41,8 @@ def add_findings(session: Session, changes: Changes, first_xid: int | None) -> N
     names = []
     unchecked = []
     tables = session.execute(UNLOGGED, [list(changes.xids)]).fetchall()
-    for name, table, has_lost_rows, was_truncated in tables:
+    for name, table, oid, shows_deletes, was_truncated in tables:
+        has_lost_rows = shows_deletes or queries.fetch(LOST_FIRST_ROW.format(table=table, oid=oid))
         rows = f"SELECT 1 FROM ONLY {table} WHERE"
         was_emptied = was_truncated or (has_lost_rows and not queries.fetch(f"{rows} {is_older} LIMIT 1"))
         if was_emptied or queries.fetch(f"{rows} {is_own} LIMIT 1"):
