@@ -203,7 +203,8 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         page.get_by_role("button", name="Preview", exact=True).click(timeout=PATIENCE)
         see_preview(page)
 
-        expect(table_line(page, "notes")).to_contain_text("notes 2 to bring back, 1 in conflict:")
+        expect(table_line(page, "notes")).to_contain_text("notes 2 to bring back:")
+        expect(table_line(page, "notes")).to_contain_text("; 1 in conflict: taken")
         expect(page.locator(".effect")).to_contain_text("<img src=x onerror=alert(1)>")
         rows = page.locator(".sample-rows tbody tr")
         expect(rows.filter(has_text="long")).to_contain_text("<img src=x onerror=alert(1)>")
