@@ -1,4 +1,4 @@
-"""A user reverts a script whose preview has a merged value, a row in the way, and audit rows."""
+"""A user reverts a script whose preview has a merged value, a blocking row, and audit rows."""
 
 from playwright.sync_api import expect
 

@@ -100,7 +100,7 @@ class RowChoice:
 
 
 def describe_left_out(repair: RepairRecord) -> str:
-    """Return a phrase such as "3 rows and 1 transaction", or "". Parts have checkboxes of their own."""
+    """Return a phrase such as "3 rows and 1 transaction", or "". Parts have separate checkboxes."""
     parts = {part["id"] for part in repair.result.get("parts", ())}
     nouns = ("table", "row", "transaction")  # by the number of dashes in an ID
     counts = Counter(nouns[one.count("-")] for one in repair.leave_out if one not in parts)

@@ -192,7 +192,7 @@ def _recall_columns(tables: Sequence[Staged], journal: Journal) -> None:
 def _recreated_sequences(
     session: Session, tables: Sequence[TableChanges], positions: Sequence[SequencePosition]
 ) -> list[RelationKey]:
-    """Return the sequences that start anew, with a created table or a column. Call this before writing."""
+    """Return the sequences that restart with a created table or column. Call this before writing."""
     present = {one.key for one in sequences.current_positions(session, positions)}
     missing = [one.key for one in positions if one.key not in present]
     return objects.keys_of(tables, "SEQUENCE") + missing

@@ -1,4 +1,4 @@
-"""A preview counts conflicts by their cause, names the rows in the way, and shows only what is true."""
+"""A preview counts conflicts by their cause, names the blocking rows, and shows only what is true."""
 
 import re
 import shlex

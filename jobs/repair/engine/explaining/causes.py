@@ -1,4 +1,4 @@
-"""Explain conflicts by their causes: which rows only depend on others, and which live rows are in the way."""
+"""Explain conflicts by their causes: which rows only depend on others, and which live rows block them."""
 
 from __future__ import annotations
 

@@ -144,9 +144,11 @@ def _merged_gaps(old: JsonObject, new: JsonObject, live: JsonObject) -> dict[str
 def _merged_order(old: JsonObject, new: JsonObject, live: JsonObject) -> list[str]:
     """Return the old and the live keys. One that only a single version has follows its predecessor there."""
     if _have_same_order(old, new) or _have_same_order(old, live):
-        leading, other = live, old
+        leading = live
+        other = old
     elif _have_same_order(new, live):
-        leading, other = old, live
+        leading = old
+        other = live
     else:
         raise CannotMerge
     followers: dict[str | None, list[str]] = {}

@@ -88,7 +88,7 @@ def _line_ends(versions: Versions) -> list[str]:
         if CRLF in text and text.count(CRLF) != text.count("\n"):
             return ["\n"] * len(versions)  # With mixed ends, each CR stays a part of its line.
         ends.append(CRLF if CRLF in text else "\n")
-    # A text of one line has no end of its own.
+    # A text of one line has no line ending to keep.
     for at, text in enumerate(versions):
         if "\n" not in text and CRLF in ends:
             ends[at] = CRLF

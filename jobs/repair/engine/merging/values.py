@@ -21,7 +21,7 @@ WHOLE_FORMATS = (
 YAML_KEY = re.compile(r"""---|[\w"'<:][^:]*:(\s|$)""")
 YAML_OTHER_LINE = re.compile(r"$|[\s#%]|-(\s|$)|\.\.\.")
 WORD = re.compile(r'[^\s",:;<>\[\]{}]+')
-MAX_WORDS = 100_000  # Comparing more is slow, and nobody replaces so long a text by hand.
+MAX_WORDS = 100_000  # Comparing more is slow, and nobody replaces so long a text manually.
 MIN_SIMILARITY = 0.5
 
 

@@ -12,7 +12,7 @@ MAX_PARTS = 10  # of one value
 class ValuePart:
     """A part of the value in `column`, in the three forms of a `Sample`. A form that lacks it has None.
 
-    `path` has the keys that lead to it in JSON, or else one text such as "line 4".
+    `path` has the keys that lead to it in JSON. For a text, it has one label such as "line 4".
     """
 
     column: str

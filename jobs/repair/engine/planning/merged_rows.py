@@ -125,7 +125,7 @@ def _histories_query(staged: Staged, column: LiveColumn) -> str:
         LEFT JOIN ({old_rows}) o USING (pgbr_n) LEFT JOIN {staged.new} n USING (pgbr_n)
         LEFT JOIN {staged.new} newest ON newest.pgbr_n = k.pgbr_row
         LEFT JOIN {source} l ON {staged.live.same_key("l", "newest")}"""
-    # A revert finds the old value of the next change, or else the live one.
+    # A revert finds the old value of the next change. After the last change, it finds the live one.
     window = "PARTITION BY k.pgbr_row ORDER BY pgbr_commit DESC"
     found = f"lag(o.{name}::text, 1, l.{name}::text) OVER ({window})"
     return f"""
