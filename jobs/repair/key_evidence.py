@@ -17,8 +17,7 @@ from jobs.pitr.servers import server_covering
 from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys, describe_reasons
 from jobs.repair.engine.staging.fit import live_tables
-from jobs.repair.engine.tables import catalog
-from jobs.repair.engine.tables.key_columns import SequenceColumn, sequence_columns
+from jobs.repair.engine.tables.key_columns import SequenceColumn, sequence_columns_by_table
 from jobs.repair.keys import truncations
 from jobs.repair.keys.key_history import KeyHistory, keys_in_doubt, position_in
 from jobs.repair.keys.old_keys import OldKeys
@@ -84,8 +83,8 @@ class KeyEvidence:
             return ""
         with read_only_transaction(self._lock.require_target_session()) as session:
             old = OldKeys(session, changes)
-            for oid in list(old.holders):
-                for key in sequence_columns(session, oid):
+            for oid, keys in sequence_columns_by_table(session, list(old.holders)).items():
+                for key in keys:
                     if reason := self._needs_position(session, old, oid, key):
                         return reason
         return ""
@@ -117,11 +116,12 @@ class KeyEvidence:
         with read_only_transaction(self._lock.require_target_session()) as session:
             old = OldKeys(session, changes)
             undecided = old.exposed - {reissued.oid for reissued in changes.reissued}
-            for table in queries.tables_by_oid(session, list(undecided)):
-                if table.key in changes.emptied:
-                    continue
-                live = catalog.describe(session, table)
-                verdict = judge(self.history.facts_with_changes(session, live, old))
+            tables = [
+                one for one in queries.tables_by_oid(session, undecided) if one.key not in changes.emptied
+            ]
+            for live, facts in self.history.facts_with_changes(session, tables, old):
+                table = live.table
+                verdict = judge(facts)
                 reissued = keys_in_doubt(live, verdict)
                 if reissued and verdict.doubt and verdict.doubt.reason is Reason.AHEAD:
                     self._ahead.append(reissued)
@@ -143,7 +143,9 @@ class KeyEvidence:
         positions = {position.key: position for position in changes.sequences}
         issued = []
         with read_only_transaction(self._lock.require_target_session()) as session:
-            for table, key in _ascending_sequences(session, changes):
+            ascending = list(_ascending_sequences(session, changes))
+            current = sequences.last_issued(session, [key.sequence for _, key in ascending])
+            for table, key in ascending:
                 source = position_in(changes.sequences, key)
                 if self.log.is_backup and source is None:  # The dump has it under another name.
                     continue
@@ -151,18 +153,16 @@ class KeyEvidence:
                 if highest is None:
                     continue
                 # The WAL has a position that is ahead. If the sequence never went back, its own is closer.
-                if highest == source and not self._may_have_gone_back(session, changes, table, key, highest):
-                    highest = min(highest, sequences.last_issued(session, key.sequence) or highest)
+                now = current.get(key.sequence, 0)
+                is_replaced = self.log.is_backup or self.history.is_replaced(table, changes.source)
+                if highest == source and not (is_replaced or self._went_back(session, key, highest, now)):
+                    highest = min(highest, now or highest)
                     positions[key.sequence] = SequencePosition(key.sequence, highest, is_called=True)
                 issued.append(SequencePosition(key.sequence, highest, is_called=True))
         return replace(changes, sequences=list(positions.values()), issued=issued)
 
-    def _may_have_gone_back(
-        self, session: Session, changes: Changes, table: Table, key: SequenceColumn, position: int
-    ) -> bool:
-        if self.log.is_backup or self.history.is_replaced(table, changes.source):
-            return True
-        if (sequences.last_issued(session, key.sequence) or 0) < position - key.margin:
+    def _went_back(self, session: Session, key: SequenceColumn, position: int, now: int) -> bool:
+        if now < position - key.margin:
             return True
         return any(one.position < position for one in self.log.set_backs(session, key))
 
@@ -251,8 +251,9 @@ def _identify(session: Session) -> Identifiers:
 
 
 def _ascending_sequences(session: Session, changes: Changes) -> Iterator[tuple[Table, SequenceColumn]]:
-    for changed in changes.tables:
-        for table in live_tables(session, changed):
-            for key in sequence_columns(session, table.oid):
-                if key.increment > 0:
-                    yield table, key
+    tables = list(filter(None, live_tables(session, changes.tables)))
+    columns = sequence_columns_by_table(session, [table.oid for table in tables])
+    for table in tables:
+        for key in columns[table.oid]:
+            if key.increment > 0:
+                yield table, key

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+
+import psycopg
 
 from jobs.errors import Conflict, ServiceError
 from jobs.models import MigrationJob, RestoreJob
@@ -82,6 +84,8 @@ def switch_rows(
                     raise RisksNotAccepted(list(control.risks.found.values())) from failure
                 raise ServiceError(f"{failure} Nothing was changed.") from failure
             transaction.commit()
+            with suppress(psycopg.Error):  # The next Undo, Redo or drop removes them.
+                tables_journal.drop_superseded(transaction.session, journal)
     _sync_history(row, journal)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from jobs.repair.engine.explaining import outline
 from jobs.repair.engine.explaining.listed_rows import RowLister
@@ -19,7 +20,7 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.planning.selecting import keep_nothing
 from jobs.repair.engine.staging.fit import Hints, hints_by_table
 from jobs.repair.engine.staging.fit_check import require_fit
-from jobs.repair.engine.staging.loading import file_loader, stage
+from jobs.repair.engine.staging.loading import Source, file_loader, stage
 from jobs.repair.engine.staging.staged import Staged, has_rows
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.column_names import find_in_table, find_qualified, names_in_table
@@ -56,6 +57,14 @@ class Chosen:
     row_list: RowList | None = None
     warnings: list[str] = field(default_factory=list)
     risks: list[FoundRisk] = field(default_factory=list)
+
+
+class _Role(NamedTuple):
+    """The reasons to stage a table. A selection `may_hide_rows` that show a counter to be corrected."""
+
+    is_selected: bool
+    was_emptied: bool
+    may_hide_rows: bool
 
 
 def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
@@ -151,7 +160,6 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     Other tables are staged only to be looked at. The old children of an emptied table must not attach to its
     new rows, and a child that is already back shows that a counter may have been corrected.
     """
-    load, selected = file_loader(session, changes), []
     kept = _kept_tables(changes.tables, policy.keep_tables)
     for table in changes.tables:
         if changes.has_ddl and table not in kept and _is_unnamed_migration_table(table, policy):
@@ -164,26 +172,33 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     hints = hints_by_table(changes, policy.map_columns, common)
     conditions = {} if policy.trust_keys else reissued_keys.load_conditions(session, changes)
     reissued = {keys.oid for keys in changes.reissued}
+    is_narrowed = bool(policy.selector or policy.groups or policy.leave_out)
+    sources = []
+    roles = []
     for index, table in enumerate(changes.tables):
         if table not in named:
             chosen.left_out.append(qualified_name(table.key))
-        is_selected = table in named and table not in kept
-        was_emptied = reused_keys.was_emptied(session, table, changes.emptied)
-        is_narrowed = policy.selector or policy.groups or policy.leave_out
-        may_hide_rows = bool(policy.adjust_columns and is_narrowed) and table not in kept
-        if not (is_selected or ((was_emptied or may_hide_rows) and _has_references(session, table))):
-            continue
-        staged = stage(session, index, table, load, hints[index])
-        staged.has_doubted_keys = was_emptied or staged.live.table.oid in reissued
+        role = _Role(
+            is_selected=table in named and table not in kept,
+            was_emptied=reused_keys.was_emptied(session, table, changes.emptied),
+            may_hide_rows=bool(policy.adjust_columns) and is_narrowed and table not in kept,
+        )
+        if role.is_selected or (any(role) and _has_references(session, table)):
+            sources.append(Source(index, table, hints[index]))
+            roles.append(role)
+    load = file_loader(session, changes)
+    chosen.tables = stage(session, sources, load)
+    selected = []
+    for staged, role in zip(chosen.tables, roles, strict=True):
+        staged.has_doubted_keys = role.was_emptied or staged.live.table.oid in reissued
         staged.reused_key_conditions = conditions
-        chosen.tables.append(staged)
-        if was_emptied and not policy.trust_keys:
+        if role.was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)
-        if may_hide_rows:
+        if role.may_hide_rows:
             counters.remember_rows(session, staged)
-        if rows_file(changes.folder, index, "staying").exists():
+        if rows_file(changes.folder, staged.index, "staying").exists():
             remaining_inserts.load(session, staged, load)
-        if is_selected:
+        if role.is_selected:
             selected.append(staged)
         else:
             keep_nothing(session, staged)

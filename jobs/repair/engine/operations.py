@@ -1,8 +1,8 @@
 """Making and reversing changes to rows, each in one transaction that the caller ends.
 
 The changes are staged first. Writers are then held back while the changes are compared with the live rows
-and made, so no conflict can arise in between. A repair that only inserts rows first tries to do without the
-lock.
+and made, so no conflict can arise in between. A repair first tries to do without the lock if
+`jobs.repair.engine.writing.unlocked` allows that.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.staging.dropped import all_references
 from jobs.repair.engine.staging.fit import Hints
 from jobs.repair.engine.staging.fit_check import fit_warnings, require_fit
-from jobs.repair.engine.staging.loading import stage
+from jobs.repair.engine.staging.loading import Source, stage
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.steps import (
     SETTINGS,
@@ -55,10 +55,15 @@ from jobs.repair.engine.steps import (
 from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.links import read_links
 from jobs.repair.engine.tables.search_path import explaining_errors
-from jobs.repair.engine.writing import columns, objects
+from jobs.repair.engine.writing import columns, objects, unlocked
 from jobs.repair.engine.writing.locks import lock_out_writers
-from jobs.repair.engine.writing.rows import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
-from jobs.repair.engine.writing.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlocked
+from jobs.repair.engine.writing.rows import load_undo_rows, rename_skipped_columns, write_rows
+from jobs.repair.engine.writing.unlocked import (
+    NeedsLock,
+    RowsChanged,
+    Watcher,
+    attempt_unlocked,
+)
 from jobs.restore.tables.later_definitions import read_definitions
 from jobs.risks.found import FoundRisk
 from jobs.runtime.risk_log import RiskLog
@@ -96,18 +101,23 @@ def prepare_changes(
         journal = Journal(undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
         changes = with_evidence(session, chosen, changes, policy)
         prepare_planning(session, tables)
-        positions = _positions_to_reach(session, tables, changes)
-        with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
-            return _repair(session, chosen, changes, policy, journal, risks, locked_at=None)
-        return _repair(
-            session, chosen, changes, policy, journal, risks, locked_at=_lock(session, tables, flags)
-        )
+        repair = partial(_repair, session, chosen, changes, policy, journal, risks)
+        if unlocked.can_attempt(tables, _positions_to_reach(session, tables, changes)):
+            with suppress(NeedsLock):
+                for _ in range(unlocked.ATTEMPTS):
+                    merge_ahead(session, tables)  # The results then outlast an attempt that gives way.
+                    with suppress(RowsChanged), attempt_unlocked(session, observer, tables) as watcher:
+                        return repair(watcher=watcher)
+        return repair(locked_at=_lock(session, tables, flags))
 
 
 def reverse_changes(
     session: Session, journal: Journal, flags: RestoreFlags, policy: Policy, risks: RiskLog
 ) -> Journal:
-    """Undo or redo a repair in the session's `Transaction`, and return the journal's next generation."""
+    """Undo or redo a repair in the session's `Transaction`, and return the journal's next generation.
+
+    After the commit, call `journal.drop_superseded`.
+    """
     state = journal.repair or {}
     earlier = [TableChanges.from_dict(table) for table in state["tables"]]
     policy = replace(
@@ -119,13 +129,16 @@ def reverse_changes(
         first_xid=state.get("xid"),
         includes_trigger_writes=not _has_skipped_triggers(journal),
     )
-    load = partial(load_undo_rows, session, journal, earlier)
     with explaining_errors(session):
         session.execute(SETTINGS)
-        tables = []
+        load = partial(
+            load_undo_rows, session, journal, earlier, set(journals.list_tables(session, journal.key))
+        )
+        sources = []
         for index, table in enumerate(earlier):
             changes = replace(table, objects=[]) if journal.is_restored else table  # Only a Redo creates.
-            tables.append(stage(session, index, changes, load, Hints(is_undo=True)))
+            sources.append(Source(index, changes, Hints(is_undo=True)))
+        tables = stage(session, sources, load)
         _recall_columns(tables, journal)
         for staged in tables:
             require_fit(session, staged)
@@ -160,7 +173,7 @@ def reverse_changes(
             for staged in tables:
                 report.warnings.extend(fit_warnings(staged))
                 rename_skipped_columns(session, following, staged)
-            kept = _write(session, tables, references, report, following, is_locked=True)
+            kept = _write(session, tables, references, report, following)
             if journal.is_restored:
                 for staged in tables:
                     report.warnings.extend(columns.drop_emptied(session, staged, journal.definitions))
@@ -168,7 +181,6 @@ def reverse_changes(
         to_reach = positions_to_reach(session, tables, positions, issued=positions, restarted=recreated)
         if journal.is_restored:
             report.warnings.extend(objects.drop_created(session, earlier, tables, journal.definitions or {}))
-        drop_undo_rows(session, journal, len(earlier))
         for index, before in enumerate(earlier):
             kept[index] = replace(kept[index], dropped=before.dropped, objects=before.objects)
         report = _recorded(report, risks)
@@ -216,12 +228,13 @@ def _repair(
     policy: Policy,
     journal: Journal,
     risks: RiskLog,
-    locked_at: float | None,
+    *,
+    locked_at: float | None = None,
+    watcher: Watcher | None = None,
 ) -> tuple[RepairReport, int | None]:
-    """Plan and make the staged changes. `locked_at` is None if writers are not held back."""
+    """Plan and make the staged changes. Writers are held back since `locked_at`, or there is a `watcher`."""
     tables = chosen.tables
-    is_locked = locked_at is not None
-    max_rounds = MAX_ROUNDS if is_locked else UNLOCKED_ROUNDS
+    max_rounds = unlocked.UNLOCKED_ROUNDS if watcher else MAX_ROUNDS
     with planned(session, tables, policy, max_rounds) as (references, report):
         report = explained(session, chosen, report, changes, policy)
         report = _refuse_conflicts(session, tables, report, policy)
@@ -232,7 +245,7 @@ def _repair(
         counts = [one for one, staged in zip(report.tables, tables, strict=True) if not staged.is_unwanted]
         tables = objects.drop_unwanted(session, tables)
         written = replace(report, tables=counts)  # It shares its list of risks with the report.
-        kept = _write(session, tables, references, written, journal, is_locked=is_locked)
+        kept = _write(session, tables, references, written, journal, watcher)
     report = _recorded(report, risks)
     _, oid = _save(session, journal, tables, kept, _timed(report, locked_at), policy)
     sequences.advance(session, _positions_to_reach(session, tables, changes))
@@ -301,12 +314,11 @@ def _write(
     references: Sequence[Reference],
     report: RepairReport,
     journal: Journal,
-    *,
-    is_locked: bool,
+    watcher: Watcher | None = None,
 ) -> list[TableChanges]:
     for staged in tables:
         columns.add_missing(session, staged)
-    kept = write_rows(session, tables, references, report, journal, is_locked=is_locked)
+    kept = write_rows(session, tables, references, report, journal, watcher)
     for staged in tables:
         report.risks.extend(columns.complete_added(session, staged))
     report.risks.extend(objects.complete(session, tables))

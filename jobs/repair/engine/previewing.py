@@ -22,6 +22,7 @@ from jobs.repair.engine.planning import (
     groups,
 )
 from jobs.repair.engine.planning.policy import Policy
+from jobs.repair.engine.staging import lock_table
 from jobs.repair.engine.steps import (
     begin_repair,
     explained,
@@ -59,6 +60,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
         if report.dependent:
             column = advice_facts.column_of_conflicts(tables, report)
             report.warnings.append(Advice(report).instead_of_splitting(column))
+        lock_table.require_room(session, tables)
         session.execute("ROLLBACK")
     nearby = changes.nearby
     if chosen.left_out:

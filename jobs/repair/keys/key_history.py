@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
@@ -10,9 +10,15 @@ from psycopg import errors
 
 from jobs.repair.engine.keys.key_sequences import is_advanced_by
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys
-from jobs.repair.engine.tables.catalog import Description, filenodes_of, quoted
+from jobs.repair.engine.tables.catalog import Description, describe_all, filenodes_of, quoted
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
-from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_rows, numbered_key
+from jobs.repair.engine.tables.key_columns import (
+    SequenceColumn,
+    identifies_rows,
+    numbered_among,
+    numbered_key,
+    sequence_columns_by_table,
+)
 from jobs.repair.keys.old_keys import OldKeys
 from jobs.repair.keys.sequence_log import SequenceLog, SetBack
 from jobs.repair.keys.truncations import Restored
@@ -68,19 +74,36 @@ class KeyHistory:
         """
         facts = Facts()
         if key := numbered_key(session, live):
-            facts = self._collected.get(live.table.oid) or self._facts(session, live, key, changes, later)
+            now = sequences.last_issued(session, [key.sequence]).get(key.sequence)
+            if later is not None:
+                now = position_in(later, key)
+            facts = self._collected.get(live.table.oid) or self._facts(
+                session, live, key, changes, now, ends_with_period=later is not None
+            )
             position = position_in(changes.sequences, key)
             if position is not None and facts.shows_numbers:
                 highest = f"SELECT max({key.number('l')}) FROM {old_rows} l WHERE {is_issued(key, position)}"
                 facts = replace(facts, source_key=min(_number(session, highest), position))
         return replace(facts, has_truncated_partition=any(part in self.truncated for part in parts))
 
-    def facts_with_changes(self, session: Session, live: Description, old: OldKeys) -> Facts:
-        """Return the facts for a changed table, or for a parent of one, with the keys in the old rows."""
-        key = numbered_key(session, live)
-        if key is None:
-            return Facts()
-        facts = self._facts(session, live, key, old.changes)
+    def facts_with_changes(
+        self, session: Session, tables: Sequence[Table], old: OldKeys
+    ) -> Iterator[tuple[Description, Facts]]:
+        """Yield the facts for changed tables, or for their parents, with the keys in the old rows."""
+        described = describe_all(session, tables)
+        columns = sequence_columns_by_table(session, list(described))
+        keys = {oid: numbered_among(live, columns[oid]) for oid, live in described.items()}
+        positions = sequences.last_issued(session, [key.sequence for key in keys.values() if key])
+        for oid, live in described.items():
+            if key := keys[oid]:
+                yield live, self._with_old_keys(session, live, key, positions.get(key.sequence), old)
+            else:
+                yield live, Facts()
+
+    def _with_old_keys(
+        self, session: Session, live: Description, key: SequenceColumn, now: int | None, old: OldKeys
+    ) -> Facts:
+        facts = self._facts(session, live, key, old.changes, now)
         if facts.shows_numbers:
             set_backs = self.log.set_backs(session, key, is_restored=facts.restored_to is not None)
             facts = replace(facts, old_keys=_relevant_keys(old, live, key, facts, set_backs))
@@ -126,11 +149,12 @@ class KeyHistory:
         live: Description,
         key: SequenceColumn,
         changes: Changes,
-        later: Collection[SequencePosition] | None = None,
+        now: int | None,
+        *,
+        ends_with_period: bool = False,
     ) -> Facts:
-        """Return the facts that need none of the source's rows."""
+        """Return the facts that need none of the source's rows. `now` is the sequence's last position."""
         is_replaced = self.is_replaced(live.table, changes.source)
-        now = sequences.last_issued(session, key.sequence) if later is None else position_in(later, key)
         facts = self._positions(session, key, changes, now, is_replaced=is_replaced)
         set_backs = self.log.set_backs(session, key, is_restored=is_replaced)
         if is_replaced:
@@ -138,7 +162,7 @@ class KeyHistory:
             facts = replace(
                 facts, restored_to=self._restored_position(session, live, key, set_backs, position)
             )
-        if later is not None and self.period_end:
+        if ends_with_period and self.period_end:
             set_backs = {one for one in set_backs if not one.time or one.time <= self.period_end}
         types = {column.name: column.base_type for column in live.columns}
         return replace(
@@ -259,6 +283,8 @@ def _number(session: Session, query: str) -> int:
 
 
 def _numbers_repeat(session: Session, live: Description, key: SequenceColumn) -> bool:
+    if live.key == [key.name]:
+        return False
     try:
         with session.transaction(force_rollback=True):  # This releases the lock for lifting row security.
             return not identifies_rows(session, live, key.name)

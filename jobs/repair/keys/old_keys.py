@@ -32,6 +32,10 @@ class _Holder(NamedTuple):
     is_child: bool = False
 
 
+# A reference, and the holder of its child's values.
+_Step = tuple[Reference, _Holder]
+
+
 class OldKeys:
     """`holders` has the changed tables and their parents by OID. A reused key would matter in `exposed`."""
 
@@ -39,35 +43,45 @@ class OldKeys:
         self.changes = changes
         self.holders: dict[int, list[_Holder]] = defaultdict(list)
         self.exposed: set[int] = set()
-        for place, changed in enumerate(changes.tables):
-            if not (changes.is_set or _has_rows(rows_file(changes.folder, place, "old"))):
-                continue
-            for table in live_tables(session, changed):
-                live = catalog.describe(session, table)
-                own = _Holder(place, {column.name: column.name for column in live.columns})
-                self.holders[table.oid].append(own)
-                # If a transaction only deleted rows, a key of one column notices that its number was taken.
-                has_new_rows = _has_rows(rows_file(changes.folder, place, "new"))
-                if changed.is_compared or changes.is_set or has_new_rows or len(live.key) > 1:
-                    self.exposed.add(table.oid)
-                for link in [*catalog.references(session, [table]), *named_references(session, [table.oid])]:
-                    if link.child.root == table.oid:
-                        self._add_parent(session, link, own)
+        tables = {}
+        is_set = changes.is_set
+        for place, table in enumerate(live_tables(session, changes.tables)):
+            if table and (is_set or _has_rows(rows_file(changes.folder, place, "old"))):
+                tables[place] = table
+        described = catalog.describe_all(session, list(tables.values()))
+        links = catalog.references(session, tables.values()) + named_references(session, list(described))
+        by_child = _by_child(links)
+        steps = []
+        for place, table in tables.items():
+            live = described[table.oid]
+            own = _Holder(place, {column.name: column.name for column in live.columns})
+            self.holders[table.oid].append(own)
+            # If a transaction only deleted rows, a key of one column notices that its number was taken.
+            has_new_rows = _has_rows(rows_file(changes.folder, place, "new"))
+            if changes.tables[place].is_compared or is_set or has_new_rows or len(live.key) > 1:
+                self.exposed.add(table.oid)
+            steps += [(link, own) for link in by_child[table.oid]]
+        while steps:
+            steps = self._add_parents(session, steps)
 
-    def _add_parent(self, session: Session, link: Reference, child: _Holder) -> None:
-        """Add a parent, and the tables whose key it shares, as a profile shares its user's ID."""
-        pairs = zip(link.child.columns, link.parent.columns, strict=True)
-        holder = _Holder(
-            child.place, {other: child.columns.get(own, "") for own, other in pairs}, is_child=True
-        )
-        oid = link.parent.root
-        if holder in self.holders[oid]:
-            return
-        self.holders[oid].append(holder)
-        self.exposed.add(oid)
-        for parent in queries.tables_by_oid(session, [oid]):
-            for further in key_references(session, parent):
-                self._add_parent(session, further, holder)
+    def _add_parents(self, session: Session, steps: list[_Step]) -> list[_Step]:
+        """Add parents. Return the steps to the tables whose key they share, as a profile does its user's."""
+        added = []
+        for link, child in steps:
+            pairs = zip(link.child.columns, link.parent.columns, strict=True)
+            columns = {other: child.columns.get(own, "") for own, other in pairs}
+            holder = _Holder(child.place, columns, is_child=True)
+            oid = link.parent.root
+            if holder not in self.holders[oid]:
+                self.holders[oid].append(holder)
+                self.exposed.add(oid)
+                added.append((oid, holder))
+        parents = queries.tables_by_oid(session, {oid for oid, _ in added})
+        by_child = _by_child(key_references(session, parents))
+        further = []
+        for oid, holder in added:
+            further += [(link, holder) for link in by_child[oid]]
+        return further
 
     def numbers(self, oid: int, key: SequenceColumn, part: Part) -> Iterator[tuple[int, int]]:
         """Yield the values of a table's column in all changed tables, each after the number of its line."""
@@ -115,6 +129,13 @@ class OldKeys:
                 values = line.removesuffix(b"\n").split(b"\t")
                 if match := pattern.search(values[field]):
                     yield int(values[0]), int(match[1])
+
+
+def _by_child(links: list[Reference]) -> dict[int, list[Reference]]:
+    found = defaultdict(list)
+    for link in links:
+        found[link.child.root].append(link)
+    return found
 
 
 def _has_rows(path: Path) -> bool:

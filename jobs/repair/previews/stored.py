@@ -10,10 +10,11 @@ from __future__ import annotations
 import json
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, replace
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -44,6 +45,7 @@ from pgbr import __version__
 
 LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within a day.
 CHUNK_BYTES = 256 << 10
+CHUNKS_PER_QUERY = 16
 MAX_STORED_BYTES = 256 << 20  # of one job's encrypted changes
 FILTER, SAMPLES, COMMON_VALUES = "filter", "samples", "common values"
 NOTES, SKIPPED = "notes", "skipped"
@@ -177,22 +179,34 @@ def load_document(job_id: UUID, part: str) -> Any:
 def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
     """Store the changes. Return False, and store nothing, if they exceed `MAX_STORED_BYTES`."""
     as_worker(job, control, _discard_changes, job.id)
-    files: dict[str, int] = {}
+    paths = sorted(filter(Path.is_file, changes.folder.iterdir()))
+    files = {path.name: 0 for path in paths}
     total = 0
-    for path in sorted(filter(Path.is_file, changes.folder.iterdir())):
-        files[path.name] = 0
-        with path.open("rb") as file:
-            while data := file.read(CHUNK_BYTES):
-                control.check()
-                encoded = _encode(data)
-                if (total := total + len(encoded)) > MAX_STORED_BYTES:
-                    as_worker(job, control, _discard_changes, job.id)
-                    return False
-                as_worker(job, control, _put, job.id, FILE_PREFIX + path.name, files[path.name], encoded)
-                files[path.name] += 1
+    chunks = _file_chunks(paths)
+    while batch := list(islice(chunks, CHUNKS_PER_QUERY)):
+        control.check()
+        for name, _, encoded in batch:
+            files[name] += 1
+            total += len(encoded)
+        if total > MAX_STORED_BYTES:
+            as_worker(job, control, _discard_changes, job.id)
+            return False
+        as_worker(job, control, _put_files, job.id, batch)
     as_worker(job, control, _put, job.id, RELEASE, 0, _encode_json(__version__))
     as_worker(job, control, _put, job.id, FILES, 0, _encode_json(files))
     return True
+
+
+def _file_chunks(paths: Sequence[Path]) -> Iterator[tuple[str, int, str]]:
+    """Yield each chunk of the files, after its file's name and its number."""
+    for path in paths:
+        with path.open("rb") as file:
+            for number, data in enumerate(iter(partial(file.read, CHUNK_BYTES), b"")):
+                yield path.name, number, _encode(data)
+
+
+def _put_files(job_id: UUID, chunks: Sequence[tuple[str, int, str]]) -> None:
+    _put_all(job_id, [(FILE_PREFIX + name, number, encoded) for name, number, encoded in chunks])
 
 
 def find_changes(row: RestoreJob) -> RestoreJob | None:
@@ -246,14 +260,17 @@ def load_changes(job_id: UUID, folder: Path, control: JobControl) -> Changes | N
     if files is None:
         return None
     folder.mkdir()
-    for name, count in files.items():
-        with (folder / name).open("wb") as file:
-            for number in range(count):
-                control.check()
-                data = control.retry_on_outage(partial(_load, job_id, FILE_PREFIX + name, number))
-                if data is None:
-                    return None
-                file.write(data)
+    for name in files:
+        (folder / name).touch()
+    for start in range(0, sum(files.values()), CHUNKS_PER_QUERY):
+        control.check()
+        for chunk in control.retry_on_outage(partial(_load_files, job_id, start)):
+            name = chunk.part.removeprefix(FILE_PREFIX)
+            with (folder / name).open("ab") as file:
+                file.write(_decode(chunk))
+            files[name] -= 1
+    if any(files.values()):
+        return None
     return Changes.load(folder)
 
 
@@ -285,17 +302,36 @@ def _encode_json(value: object) -> str:
 
 
 def _put(job_id: UUID, part: str, number: int, encoded: str) -> None:
-    expiry = _unexpired().filter(job_id=job_id).values_list("expires_at", flat=True).first()
-    values = {"sealed_data": encoded, "expires_at": expiry or Now() + LIFETIME}
-    RepairChunk.objects.update_or_create(values, job_id=job_id, part=part, number=number)
+    _put_all(job_id, [(part, number, encoded)])
+
+
+def _put_all(job_id: UUID, chunks: Sequence[tuple[str, int, str]]) -> None:
+    earlier = _unexpired().filter(job_id=job_id).values_list("expires_at", flat=True).first()
+    expiry = earlier or Now() + LIFETIME
+    rows = []
+    for part, number, encoded in chunks:
+        rows.append(
+            RepairChunk(job_id=job_id, part=part, number=number, sealed_data=encoded, expires_at=expiry)
+        )
+    RepairChunk.objects.bulk_create(
+        rows,
+        update_conflicts=True,
+        unique_fields=["job", "part", "number"],
+        update_fields=["sealed_data", "expires_at"],
+    )
 
 
 def _discard_changes(job_id: UUID) -> None:
     RepairChunk.objects.filter(job_id=job_id).exclude(part__in=(FILTER, ORIGIN)).delete()
 
 
-def _load(job_id: UUID, part: str, number: int = 0) -> bytes | None:
-    chunk = _unexpired().filter(job_id=job_id, part=part, number=number).first()
+def _load_files(job_id: UUID, start: int) -> list[RepairChunk]:
+    chunks = _unexpired().filter(job_id=job_id, part__startswith=FILE_PREFIX).order_by("part", "number")
+    return list(chunks[start : start + CHUNKS_PER_QUERY])
+
+
+def _load(job_id: UUID, part: str) -> bytes | None:
+    chunk = _unexpired().filter(job_id=job_id, part=part, number=0).first()
     return _decode(chunk) if chunk else None
 
 

@@ -15,6 +15,7 @@ from pgbr.postgres.dumpfiles.archive.publications import excluded_tables
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import UPPERCASE_ADVICE
+from pgbr.postgres.introspect.lock_table import lock_capacity
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.client import choose_client, needs_sql_script
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -22,11 +23,6 @@ from pgbr.postgres.restore.hints import Attempt
 from pgbr.postgres.restore.scope import estimate_locks, restore_scope
 from pgbr.postgres.restore.superuser import candidate_scope
 from pgbr.util.text import format_names, pluralize
-
-# With default settings, the lock table of PostgreSQL 14 to 18 holds 1.6 times its nominal capacity, because
-# it can grow into spare shared memory. That of 19 has a fixed size, and holds 1.007 times its capacity.
-LOCK_CAPACITY_FACTOR = 1.5
-FIXED_LOCK_TABLE_SINCE, FIXED_LOCK_CAPACITY_FACTOR = 19, 1.0
 
 
 def check_version(
@@ -217,8 +213,7 @@ def _check_encoding(toc: Toc, facts: TargetFacts, mode: str) -> Iterator[Finding
 def _check_locks(needed: int, facts: TargetFacts) -> Iterator[Finding]:
     if needed <= facts.lock_budget:
         return
-    factor = FIXED_LOCK_CAPACITY_FACTOR if facts.major >= FIXED_LOCK_TABLE_SINCE else LOCK_CAPACITY_FACTOR
-    surely = needed > facts.lock_budget * factor
+    surely = needed > lock_capacity(facts.lock_budget, facts.major)
     yield Forecast(
         "stop" if surely else "warn",
         f"A single transaction needs about {needed:,} locks, but the server is configured for "

@@ -7,6 +7,7 @@ was committed, whatever happened to the process that ran it.
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NamedTuple
@@ -23,6 +24,7 @@ from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 VERSION, REPAIR_VERSION = 1, 2
+DROPS_PER_TRANSACTION = 100
 # Without a recorded oid, accept only our own table: another role could create one of the same name.
 FIND = """
 SELECT c.oid::bigint, n.nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -178,7 +180,7 @@ def find(session: Session, name: str, oid: int | None) -> SavedJournal | None:
     key = (schema, name)
     if crash_copy.is_needed(session, key):
         with suppress(CannotDecrypt):  # The journal stays empty, and still proves the commit.
-            crash_copy.refill(session, key, _list_tables(session, key))
+            crash_copy.refill(session, key, list_tables(session, key))
     row = session.execute(sql.SQL("SELECT state FROM {}").format(sql.Identifier(*key))).fetchone()
     state = row[0] if row else ""
     try:
@@ -191,15 +193,32 @@ def find(session: Session, name: str, oid: int | None) -> SavedJournal | None:
 def drop(session: Session, journal: Journal) -> None:
     """Drop the journal and the undo tables."""
     crash_copy.drop(session, journal.key)
-    for table in _list_tables(session, journal.key):
+    for table in list_tables(session, journal.key):
         session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*table)))
     if journal.schema == journal.name:
         session.execute(sql.SQL("DROP SCHEMA {}").format(sql.Identifier(journal.schema)))
 
 
+def drop_superseded(session: Session, journal: Journal) -> None:
+    """Drop the undo tables of a repair's earlier generations, once its journal is committed.
+
+    Dropping takes six locks for each table, for which an Undo of hundreds of tables has no room.
+    """
+    superseded = [key for key in list_tables(session, journal.key) if _is_superseded(journal, key)]
+    for start in range(0, len(superseded), DROPS_PER_TRANSACTION):
+        tables = (sql.Identifier(*key) for key in superseded[start : start + DROPS_PER_TRANSACTION])
+        session.execute(sql.SQL("DROP TABLE {}").format(sql.SQL(", ").join(tables)))
+
+
+def _is_superseded(journal: Journal, table: RelationKey) -> bool:
+    _, name = table
+    generation = re.match(r"_([0-9]+)_", name.removeprefix(journal.name))
+    return journal.repair is not None and generation is not None and int(generation[1]) < journal.generation
+
+
 def share(session: Session, journal: Journal) -> None:
     """Make the journal readable for the roles that can read every table and sequence that it describes."""
-    described = [key for key in _list_tables(session, journal.key) if key != journal.key]
+    described = [key for key in list_tables(session, journal.key) if key != journal.key]
     described += [table.key for table in journal.tables]
     described += [position.key for position in journal.sequences]
     kept_access.set_readers(session, journal.key, queries.find_tables(session, described))
@@ -208,7 +227,7 @@ def share(session: Session, journal: Journal) -> None:
 def _make_durable(session: Session, journal: Journal) -> None:
     """Make the journal and the undo tables survive a crash, without adding them to a publication."""
     crash_copy.drop(session, journal.key)
-    tables = _list_tables(session, journal.key)
+    tables = [key for key in list_tables(session, journal.key) if not _is_superseded(journal, key)]
     is_published = bool(queries.list_publications(session, [], [journal.schema]))
     alter = sql.SQL("ALTER TABLE {} SET UNLOGGED" if is_published else "ALTER TABLE {} SET LOGGED")
     run_together(session, [alter.format(sql.Identifier(*table)) for table in tables])
@@ -216,7 +235,7 @@ def _make_durable(session: Session, journal: Journal) -> None:
         crash_copy.create(session, journal.key, tables)
 
 
-def _list_tables(session: Session, journal: RelationKey) -> list[RelationKey]:
+def list_tables(session: Session, journal: RelationKey) -> list[RelationKey]:
     """Return a journal's own table and its undo tables."""
     schema, _ = journal
     return [(schema, name) for (name,) in session.execute(TABLES, journal)]

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from psycopg import sql
 
-from jobs.target.tables.batches import fetch_each, run_together
+from jobs.target.tables.batches import run_together
 from jobs.target.tables.journal import SequencePosition
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.entry import Entry
@@ -19,6 +19,12 @@ INCREMENT = """
 SELECT s.seqincrement FROM pg_sequence s
 JOIN pg_class c ON c.oid = s.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE n.nspname = %s AND c.relname = %s AND has_sequence_privilege(s.seqrelid, 'SELECT')
+"""
+DIRECTIONS = """
+SELECT n.nspname::text, c.relname::text, sign(s.seqincrement)::int
+FROM unnest(%s::name[], %s::name[]) AS wanted (schema, name)
+JOIN pg_namespace n ON n.nspname = schema JOIN pg_class c ON (c.relnamespace, c.relname) = (n.oid, name)
+JOIN pg_sequence s ON s.seqrelid = c.oid WHERE has_sequence_privilege(s.seqrelid, 'SELECT')
 """
 # The application may have passed the position since it was read.
 ADVANCE = sql.SQL("""
@@ -62,11 +68,10 @@ def current_positions(session: Session, positions: Collection[SequencePosition])
     return [state.position for state in _read_states(session, positions).values()]
 
 
-def last_issued(session: Session, key: RelationKey) -> int | None:
-    """Return the highest number that an ascending sequence has passed, if it exists and is readable."""
-    for position in current_positions(session, [SequencePosition(key, 0, is_called=False)]):
-        return position.last_issued
-    return None
+def last_issued(session: Session, keys: Iterable[RelationKey]) -> dict[RelationKey, int]:
+    """Return the highest number that each ascending sequence has passed, if it exists and is readable."""
+    wanted = [SequencePosition(key, 0, is_called=False) for key in keys]
+    return {position.key: position.last_issued for position in current_positions(session, wanted)}
 
 
 def advance(session: Session, positions: Collection[SequencePosition]) -> None:
@@ -99,11 +104,12 @@ def behind(session: Session, positions: Collection[SequencePosition]) -> list[Se
 
 def _read_states(session: Session, positions: Collection[SequencePosition]) -> dict[RelationKey, _State]:
     """Read those of the sequences that exist and are readable."""
-    keys = [position.key for position in positions]
-    directions = {}
-    for key, rows in zip(keys, fetch_each(session, INCREMENT, keys), strict=True):
-        for (increment,) in rows:
-            directions[key] = 1 if increment > 0 else -1
+    if not positions:
+        return {}
+    keys = list(dict.fromkeys(position.key for position in positions))
+    rows = session.execute(DIRECTIONS, [[schema for schema, _ in keys], [name for _, name in keys]])
+    found = {(schema, name): direction for schema, name, direction in rows}
+    directions = {key: found[key] for key in keys if key in found}
     query = sql.SQL("SELECT last_value, is_called FROM {}")
     results = run_together(session, [query.format(sql.Identifier(*key)) for key in directions])
     states = {}

@@ -10,12 +10,11 @@ from psycopg.rows import dict_row
 from pgbr.postgres.client.connection.session import Session, read_rows
 from pgbr.postgres.client.errors import QueryFailed, UnsupportedTarget
 from pgbr.postgres.client.undo_names import is_not_undo
+from pgbr.postgres.introspect.lock_table import LOCK_BUDGET
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.postgres.versions import OLDEST_MAJOR
 
-# The lock table holds max_locks_per_transaction locks for each backend, including auxiliary ones, and for
-# each prepared transaction (NLOCKENTS in lock.c). A single transaction may use all of the free space.
-SERVER_QUERY = """
+SERVER_QUERY = f"""
     SELECT pg_catalog.pg_backend_pid() AS pid,
         pg_catalog.current_setting('server_version_num')::int AS version_num,
         pg_catalog.current_setting('server_version') AS version,
@@ -23,13 +22,7 @@ SERVER_QUERY = """
         pg_catalog.current_setting('default_transaction_read_only')::bool AS read_only,
         r.rolname AS "user", r.rolsuper AS superuser,
         r.rolsuper OR r.rolcreatedb AS may_create_database, r.rolsuper OR r.rolcreaterole AS may_create_roles,
-        pg_catalog.current_setting('max_locks_per_transaction')::bigint
-            * (1 + pg_catalog.current_setting('max_connections')::int
-            + pg_catalog.current_setting('max_prepared_transactions')::int
-            + pg_catalog.current_setting('max_worker_processes')::int
-            + pg_catalog.current_setting('max_wal_senders')::int
-            + COALESCE(pg_catalog.current_setting('autovacuum_worker_slots', true),
-                pg_catalog.current_setting('autovacuum_max_workers'))::int) AS lock_budget,
+        {LOCK_BUDGET} AS lock_budget,
         pg_catalog.pg_size_bytes(pg_catalog.current_setting('shared_buffers')) AS shared_buffers_bytes,
         pg_catalog.pg_size_bytes(pg_catalog.current_setting('effective_cache_size')) AS effective_cache_bytes,
         pg_catalog.pg_size_bytes(pg_catalog.current_setting('maintenance_work_mem')) AS maintenance_bytes,
@@ -56,7 +49,7 @@ SERVER_QUERY = """
                 ON v.name = e.name AND v.version = e.default_version
             WHERE v.superuser AND NOT v.trusted AND NOT r.rolsuper) AS superuser_extensions
     FROM pg_catalog.pg_roles r WHERE r.rolname = current_user
-"""
+"""  # noqa: S608
 # Most roles cannot see the backend_type of other roles' sessions, but can see who owns them.
 DATABASE_QUERY = """
     SELECT d.oid, pg_catalog.pg_get_userbyid(d.datdba)::text AS owner,

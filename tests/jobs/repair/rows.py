@@ -94,6 +94,7 @@ class Shop:
             found, _ = journal.find(session, self.journal, None)
             following = reverse_changes(session, found, self.flags, Policy(**policy), RiskLog(accept))
             session.execute("COMMIT")
+            journal.drop_superseded(session, following)
         return journal_report(following)
 
     def _snapshot(self):

@@ -409,7 +409,7 @@ def test_rows_that_are_left_out_leave_no_pages_for_joins_to_read(shop):
     with shop.connect() as session, session.transaction():
         (staged,) = stage_chosen(session, changes, Policy(selector=selector), is_preview=False).tables
         for table in (staged.plan, staged.old, staged.new):
-            assert session.execute("SELECT pg_relation_size(%s)", [table]).fetchone()[0] <= 8192
+            assert session.execute("SELECT pg_relation_size(%s)", [table.table]).fetchone()[0] <= 8192
     shop.repair(changes, selector=selector)
     assert shop.ask("SELECT uid FROM users WHERE twice = 0") == [7]
 

@@ -7,6 +7,7 @@ import pytest
 
 from jobs.repair.engine import operations
 from jobs.repair.engine.model.changes import rows_file
+from jobs.repair.engine.writing import unlocked
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import sequences
 from jobs.target.tables.journal import SequencePosition
@@ -31,6 +32,7 @@ NAMES = "SELECT name FROM items ORDER BY uid"
 def before_lock(monkeypatch):
     """Return a function that sets what happens to the session between the preparation and the lock."""
     lock = operations.lock_out_writers
+    monkeypatch.setattr(unlocked, "ATTEMPTS", 0)
 
     def arrange(action):
         def locking(session, *arguments):

@@ -107,11 +107,15 @@ def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
     return conditions
 
 
-def key_references(session: Session, table: Table) -> list[Reference]:
-    """Return the foreign keys that are part of a table's key, as in a profile that shares its user's ID."""
-    key = set(catalog.describe(session, table).key)
-    references = catalog.references(session, [table])
-    return [one for one in references if one.child.root == table.oid and key.issuperset(one.child.columns)]
+def key_references(session: Session, tables: Sequence[Table]) -> list[Reference]:
+    """Return the foreign keys that are part of their table's key, as in a profile with its user's ID."""
+    described = catalog.describe_all(session, tables)
+    found = []
+    for link in catalog.references(session, tables):
+        child = described.get(link.child.root)
+        if child and set(child.key).issuperset(link.child.columns):
+            found.append(link)
+    return found
 
 
 def _add_extending_tables(session: Session, conditions: dict[int, str]) -> None:
@@ -121,8 +125,10 @@ def _add_extending_tables(session: Session, conditions: dict[int, str]) -> None:
         parents = queries.tables_by_oid(session, pending)
         children = {one.child.root for one in catalog.references(session, parents)} - conditions.keys()
         pending = []
-        for child in queries.tables_by_oid(session, list(children)):
-            links = [link for link in key_references(session, child) if link.parent.root in conditions]
+        tables = queries.tables_by_oid(session, list(children))
+        keys = key_references(session, tables)
+        for child in tables:
+            links = [key for key in keys if key.child.root == child.oid and key.parent.root in conditions]
             if links:
                 conditions[child.oid] = f"({' OR '.join(_refers_to(link, conditions) for link in links)})"
                 pending.append(child.oid)
@@ -146,7 +152,7 @@ def _load_condition(
     if not reissued.groups:
         return condition
     known = f"pg_temp.pgbr_digests_{reissued.oid}"
-    session.execute(f"CREATE TEMPORARY TABLE {known} (number numeric, digests bigint[]) ON COMMIT DROP")
+    session.execute(f"CREATE TEMPORARY TABLE {known} (number numeric, digests bigint[])")
     path = reissued.path(changes.folder)
     numbers = None
     if path.stat().st_size > MAX_WHOLE_BYTES and _is_referred_to_by_number(session, live, key):
@@ -210,9 +216,9 @@ def mark_reissued(session: Session, staged: Staged) -> None:
     # Trusting the key of a row that a transaction deleted would not bring it back, so that keeps its reason.
     actions = "'update', 'insert'" if staged.changes.is_compared else "'update'"
     session.execute(f"""
-        UPDATE {staged.plan} p SET {set_conflict(reasons.REUSED_KEY)}, pgbr_columns = NULL
+        UPDATE {staged.plan.table} p SET {set_conflict(reasons.REUSED_KEY)}, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
-        AND {has_reused_key} AND NOT ({is_the_mistakes_row})""")
+        AND {staged.plan.owns("p")} AND {has_reused_key} AND NOT ({is_the_mistakes_row})""")
 
 
 def _mark_by_number(session: Session, staged: Staged, has_reused_key: str) -> None:
@@ -221,6 +227,6 @@ def _mark_by_number(session: Session, staged: Staged, has_reused_key: str) -> No
     key = numbered_key(session, live)
     if key and key.is_plain and identifies_rows(session, live, key.name):
         session.execute(f"""
-            UPDATE {staged.plan} p SET {set_conflict(reasons.REUSED_KEY)}
+            UPDATE {staged.plan.table} p SET {set_conflict(reasons.REUSED_KEY)}
             FROM {live.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
-            AND {key.number("x")} = {key.number("p")} AND {has_reused_key}""")
+            AND {staged.plan.owns("p")} AND {key.number("x")} = {key.number("p")} AND {has_reused_key}""")

@@ -41,14 +41,16 @@ def remember_old_rows(session: Session, staged: Staged, load: Loader) -> None:
     """Create `staged.displaced` for an emptied table. Call this before any selection leaves rows out."""
     if not can_be_reused(staged.live):
         return
-    columns = column_list(["pgbr_n", *(column.name for column in staged.columns)])
+    names = [column.name for column in staged.columns]
+    columns = column_list(["pgbr_n", *names])
     paired_by_key = f"SELECT pgbr_n FROM {staged.new} WHERE pgbr_replaces OR {staged.changes.is_compared}"
-    session.execute(f"""
-        CREATE TEMPORARY TABLE {staged.displaced} ON COMMIT DROP AS SELECT {columns} FROM {staged.plan}
-        UNION ALL SELECT {columns} FROM {staged.old} WHERE pgbr_n IN ({paired_by_key})""")
+    rows = f"""SELECT {columns} FROM {staged.plan}
+        UNION ALL SELECT {columns} FROM {staged.old} WHERE pgbr_n IN ({paired_by_key})"""
+    staged.displaced.create_like(session, staged.old)
+    session.execute(staged.displaced.insert(names, rows))
     with without_values(f"Loading the earlier rows of {staged.live.name}"):
-        load(staged.index, "displaced", f"{staged.displaced} (pgbr_n, {column_list(staged.names)})")
-    session.execute(f"ANALYZE {staged.displaced}")
+        load(staged.index, "displaced", staged.displaced, staged.names)
+    session.execute(f"ANALYZE {staged.displaced.table}")
     staged.distrusts_keys = True
 
 
@@ -61,17 +63,18 @@ def mark_reused(session: Session, staged: Staged) -> None:
         is_whole = same_text("o", "d", staged.names)
         is_untouched = f"n.pgbr_replaces AND {is_whole} AND {same_text('l', 'n', staged.names)}"
     session.execute(f"""
-        UPDATE {staged.plan} p SET {set_conflict(reasons.REUSED_KEY)}, pgbr_columns = NULL
+        UPDATE {staged.plan.table} p SET {set_conflict(reasons.REUSED_KEY)}, pgbr_columns = NULL
         FROM {staged.pairs} JOIN {staged.displaced} d USING (pgbr_n)
         JOIN {staged.rows} l ON {staged.live.same_key("l", "n")}
-        WHERE p.pgbr_n = n.pgbr_n AND p.pgbr_action = 'update' AND NOT ({is_untouched})""")
+        WHERE {staged.plan.owns("p")} AND p.pgbr_n = n.pgbr_n AND p.pgbr_action = 'update'
+        AND NOT ({is_untouched})""")
 
 
 def forget_present_rows(session: Session, staged: Staged) -> None:
     """Drop the rows that a comparison took for missing only because it did not trust their keys."""
     session.execute(f"""
-        DELETE FROM {staged.plan} p USING {staged.rows} l
-        WHERE p.pgbr_action = 'insert' AND {staged.live.same_key("l", "p")}
+        DELETE FROM {staged.plan.table} p USING {staged.rows} l
+        WHERE {staged.plan.owns("p")} AND p.pgbr_action = 'insert' AND {staged.live.same_key("l", "p")}
         AND NOT EXISTS (SELECT FROM {staged.new} n WHERE {staged.live.same_key("n", "p")})""")
 
 

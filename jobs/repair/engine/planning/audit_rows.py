@@ -50,7 +50,7 @@ def count_audit_rows(session: Session, log: Staged, tables: Sequence[Staged], li
 
 def keep_audit_rows(session: Session, log: Staged) -> None:
     """Leave the inserted rows out. Unlike a selection, this does not make the repair a partial one."""
-    session.execute(f"DELETE FROM {log.new} WHERE pgbr_n IN {numbers_of(log, 'inserted')}")
+    session.execute(log.new.delete(numbers_of(log, "inserted")))
     describe_changes(session, log)
 
 

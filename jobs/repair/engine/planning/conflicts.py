@@ -20,7 +20,6 @@ from jobs.repair.engine.tables.catalog import (
     Reference,
     UniqueIndex,
     as_text,
-    column_list,
     qualified,
     same_text,
 )
@@ -49,7 +48,7 @@ def find_repeated_keys(session: Session, staged: Staged) -> None:
         columns = zip(index.expressions, index.collations, strict=True)
         key = ", ".join(column + collation for column, collation in columns)
         repeated = [f"{table} GROUP BY {key} HAVING count(*) > 1" for table in (staged.plan, staged.new)]
-        staged.has_repeated_keys = any(has_rows(session, rows) for rows in repeated)
+        staged.has_repeated_keys = has_rows(session, " UNION ALL SELECT FROM ".join(repeated))
 
 
 def find_conflicts(
@@ -89,7 +88,7 @@ def _indexing_for_exclusions(staged: Staged, indexes: Sequence[UniqueIndex]) -> 
     definitions = [index.exclusion for index in indexes if index.exclusion]
     if definitions and (staged.has_inserts or staged.changed):
         rows = violations.final_rows(staged, violations.IS_PENDING)
-        yield f"CREATE TEMPORARY TABLE {staged.written} ON COMMIT DROP AS {rows}"
+        yield f"CREATE TEMPORARY TABLE {staged.written} AS {rows}"
         for definition in definitions:
             yield f"CREATE INDEX ON {staged.written} {definition}"
         yield f"ANALYZE {staged.written} (pgbr_n)"
@@ -123,8 +122,9 @@ def _mark(session: Session, rules: Sequence[Rule], number: int) -> bool:
     for staged, reason, query in rules:
         statements.append(f"""
             WITH found AS MATERIALIZED ({query})
-            UPDATE {staged.plan} SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = {number}
-            WHERE pgbr_round = {NO_CONFLICT} AND pgbr_n IN (SELECT pgbr_n FROM found)""")
+            UPDATE {staged.plan.table} p SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = {number}
+            WHERE {staged.plan.owns("p")} AND pgbr_round = {NO_CONFLICT}
+            AND pgbr_n IN (SELECT pgbr_n FROM found)""")
     analyses = set()
     for (staged, _, _), result in zip(rules, run_together(session, statements), strict=True):
         if result.rowcount:
@@ -135,7 +135,7 @@ def _mark(session: Session, rules: Sequence[Rule], number: int) -> bool:
 
 def _analysis(staged: Staged) -> str:
     """Return the ANALYZE after new conflicts. Expecting one where there are many makes joins quadratic."""
-    return f"ANALYZE {staged.plan} (pgbr_round, pgbr_conflict, pgbr_action)"
+    return f"ANALYZE {staged.plan.table} (pgbr_round, pgbr_conflict, pgbr_action)"
 
 
 def conflicting_rows(staged: Staged, index: UniqueIndex) -> str:
@@ -317,16 +317,16 @@ class _Round:
             return
         tables = (child.plan, child.old, child.interleaved, child.displaced)
         last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in tables)
-        added = session.execute(f"""
-            INSERT INTO {child.plan} (pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {column_list(child.names)})
+        deletes = f"""
             SELECT greatest({last}) + row_number() OVER (), 'delete', p.pgbr_leaf, p.pgbr_tid,
                 {", ".join(qualified("n", child.names))}
             FROM {child.pairs} JOIN {child.plan} p USING (pgbr_n)
             WHERE n.pgbr_replaces AND NOT {same_text("o", "n", key.child.columns)}
             AND pgbr_n IN ({self._orphans(key, parent, child)})
             AND NOT EXISTS (SELECT FROM {child.plan} x
-                WHERE x.pgbr_action = 'delete' AND (x.pgbr_leaf, x.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid))""")
-        if added.rowcount:
+                WHERE x.pgbr_action = 'delete' AND (x.pgbr_leaf, x.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid))"""
+        names = ["pgbr_action", "pgbr_leaf", "pgbr_tid", *child.names]
+        if session.execute(child.plan.insert(names, deletes)).rowcount:
             child.has_deletes = True
             session.execute(_analysis(child))
 

@@ -44,12 +44,13 @@ def possible_totals(staged: Staged, references: Sequence[Reference]) -> list[str
 def remember_rows(session: Session, staged: Staged) -> None:
     """Copy the inserted and deleted rows before a selection. Those that it leaves out may be back too."""
     if staged.live.key and (staged.has_inserts or staged.has_deletes):
-        columns = column_list(["pgbr_n", *(column.name for column in staged.columns)])
-        session.execute(f"""
-            CREATE TEMPORARY TABLE {staged.unselected} ON COMMIT DROP AS
-            SELECT {columns}, false AS pgbr_inserted FROM {staged.plan} UNION ALL
-            SELECT {columns}, true FROM {staged.new} WHERE pgbr_n IN {numbers_of(staged, "inserted")};
-            ANALYZE {staged.unselected}""")
+        names = [column.name for column in staged.columns]
+        columns = column_list(["pgbr_n", *names])
+        rows = f"""SELECT {columns}, false FROM {staged.plan} UNION ALL
+            SELECT {columns}, true FROM {staged.new} WHERE pgbr_n IN {numbers_of(staged, "inserted")}"""
+        staged.unselected.create_like(session, staged.old, "pgbr_inserted bool")
+        session.execute(staged.unselected.insert([*names, "pgbr_inserted"], rows))
+        session.execute(f"ANALYZE {staged.unselected.table}")
         staged.has_unselected = True
 
 
@@ -78,10 +79,10 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
             if not names:
                 continue
             marked = session.execute(f"""
-                UPDATE {total.plan} p SET {set_conflict(reasons.PARTLY_BACK)}
+                UPDATE {total.plan.table} p SET {set_conflict(reasons.PARTLY_BACK)}
                 FROM {total.rows} l WHERE (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)
                 AND p.pgbr_action = 'update' AND p.pgbr_conflict IS NULL AND EXISTS ({related})
-                AND NOT {same_text("p", "l", names)}""")
+                AND {total.plan.owns("p")} AND NOT {same_text("p", "l", names)}""")
             if marked.rowcount:
                 pending.append((total, has_triggers))
 

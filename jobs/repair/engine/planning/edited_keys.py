@@ -38,9 +38,9 @@ def mark_edited(session: Session, staged: Staged) -> None:
     """Mark the inserted rows that were not found, although the WAL shows an update and no delete."""
     if edited := staged.later.updated - staged.later.deleted:
         session.execute(f"""
-            UPDATE {staged.plan} SET pgbr_action = 'delete', {set_conflict(reasons.KEY_EDITED)}
-            WHERE pgbr_action = 'none' AND pgbr_tid IS NULL AND pgbr_n IN ({number_list(edited)})
-            AND pgbr_n IN {numbers_of(staged, "inserted")}""")
+            UPDATE {staged.plan.table} p SET pgbr_action = 'delete', {set_conflict(reasons.KEY_EDITED)}
+            WHERE {staged.plan.owns("p")} AND pgbr_action = 'none' AND pgbr_tid IS NULL
+            AND pgbr_n IN ({number_list(edited)}) AND pgbr_n IN {numbers_of(staged, "inserted")}""")
 
 
 def risks(

@@ -25,9 +25,9 @@ MAX_ROWS_READ = 10_000  # of one group, to find its most common value
 
 
 def find_groups(session: Session, staged: Staged) -> list[Group]:
-    """Return the table's groups, the largest first, and create the table `staged.groups`."""
-    session.execute(f"""
-        CREATE TEMPORARY TABLE {staged.groups} ON COMMIT DROP AS WITH changes AS (
+    """Return the table's groups, the largest first, and fill `staged.groups`."""
+    members = f"""
+        WITH changes AS (
             SELECT pgbr_n, 'deleted' AS kind, '{{}}'::text[] AS columns FROM {staged.plan}
             UNION ALL
             SELECT n.pgbr_n, CASE WHEN o.pgbr_n IS NULL THEN 'inserted' ELSE 'updated' END,
@@ -40,8 +40,10 @@ def find_groups(session: Session, staged: Staged) -> list[Group]:
         )
         SELECT pgbr_n, number, kind, CASE WHEN number <= {MAX_GROUPS} THEN columns END AS columns,
             row_number() OVER (PARTITION BY number ORDER BY pgbr_n) AS place
-        FROM changes JOIN shapes USING (kind, columns);
-        ANALYZE {staged.groups}""")
+        FROM changes JOIN shapes USING (kind, columns)"""
+    staged.groups.create(session, "number bigint, kind text, columns text[], place bigint")
+    filling = staged.groups.insert(["number", "kind", "columns", "place"], members)
+    session.execute(f"{filling}; ANALYZE {staged.groups.table}")
     staged.group_ids = {}
     groups = []
     for number, kind, columns, rows in session.execute(
@@ -100,7 +102,7 @@ def count_outcomes(session: Session, staged: Staged, groups: list[Group]) -> Ite
 def _outcomes(staged: Staged) -> str:
     """Return a FROM item with each change's action and conflict. A combined change has those of its row."""
     if not staged.is_set:
-        return staged.plan
+        return str(staged.plan)
     return f"""(SELECT c.pgbr_n, COALESCE(p.pgbr_action, 'none') AS pgbr_action, p.pgbr_conflict
         FROM {staged.commits} c LEFT JOIN {staged.plan} p ON p.pgbr_n = COALESCE(c.pgbr_row, c.pgbr_n)
         WHERE p.pgbr_n IS NOT NULL OR c.pgbr_row IS NOT NULL)"""

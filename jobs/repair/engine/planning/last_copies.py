@@ -23,13 +23,13 @@ def applies_to(staged: Staged) -> bool:
 
 def load(session: Session, staged: Staged, loader: Loader) -> None:
     """Create `staged.doubled`, with the inserted rows that the source shows beside an identical old one."""
-    session.execute(f"CREATE TEMPORARY TABLE {staged.doubled} (pgbr_n bigint) ON COMMIT DROP")
-    loader(staged.index, "doubled", staged.doubled)
+    staged.doubled.create(session)
+    loader(staged.index, "doubled", staged.doubled, ())
 
 
 def add(session: Session, staged: Staged, numbers: Collection[int]) -> None:
     """Add the inserted rows of which a copy has been removed since."""
-    session.execute(f"INSERT INTO {staged.doubled} {number_list(numbers)}")
+    session.execute(staged.doubled.insert((), number_list(numbers)))
 
 
 def risks(

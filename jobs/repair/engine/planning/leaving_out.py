@@ -111,13 +111,12 @@ class LeftOut:
         sets.doubt_unread(self._session, staged)
         own = f"FROM {staged.commits} WHERE {self.is_of_transactions} AND pgbr_origin <> 'unread'"
         is_shared = f"pgbr_history IN (SELECT pgbr_history {own})"
-        self._session.execute(f"UPDATE {staged.commits} SET pgbr_interleaved = true WHERE {is_shared}")
+        self._session.execute(f"""UPDATE {staged.commits.table} c SET pgbr_interleaved = true
+            WHERE {staged.commits.owns("c")} AND {is_shared}""")
         tables = [staged.plan, staged.old, staged.new, staged.interleaved]
         if staged.has_unselected:
             tables.append(staged.unselected)
-        run_together(
-            self._session, [f"DELETE FROM {one} WHERE pgbr_n IN (SELECT pgbr_n {own})" for one in tables]
-        )
+        run_together(self._session, [one.delete(f"SELECT pgbr_n {own}") for one in tables])
         describe_changes(self._session, staged)
 
     def leave_rows(self) -> None:
@@ -170,10 +169,11 @@ class LeftOut:
         ((needing,),) = session.execute(f"SELECT count(*) FROM {own} AND pgbr_round > 0")
         numbers = changes = _left_out(staged)
         if staged.is_set:  # Without `pgbr_row`, a change no longer counts for its group.
-            changes = f"""UPDATE {staged.commits} SET pgbr_row = NULL
-                WHERE COALESCE(pgbr_row, pgbr_n) IN ({numbers}) RETURNING pgbr_n"""
+            changes = f"""UPDATE {staged.commits.table} c SET pgbr_row = NULL
+                WHERE {staged.commits.owns("c")}
+                AND COALESCE(pgbr_row, pgbr_n) IN ({numbers}) RETURNING pgbr_n"""
         self.row_ids.update(f"{table}-{number}" for (number,) in session.execute(changes))
-        session.execute(f"DELETE FROM {staged.interleaved} WHERE pgbr_n IN ({numbers})")
+        session.execute(staged.interleaved.delete(numbers))
         if table in self._whole:
             keep_nothing(session, staged)
         else:
@@ -199,7 +199,7 @@ def _left_out(staged: Staged) -> str:
 def _forms(staged: Staged, end: End, side: str) -> str:
     """Return a subquery for the values of a reference that the revert writes ("old") or removes ("new")."""
     columns = column_list(["pgbr_n", *end.columns])
-    own, other = (staged.old, staged.new) if side == "old" else (staged.new, staged.old)
+    own, other = map(str, (staged.old, staged.new) if side == "old" else (staged.new, staged.old))
     is_kept = f"SELECT FROM {other} b WHERE b.pgbr_n = a.pgbr_n AND {same_text('a', 'b', end.columns)}"
     if side == "old":  # That table also has the updates which changed nothing.
         own = f"(SELECT * FROM {own} WHERE pgbr_n IN (SELECT pgbr_n FROM {other}))"

@@ -8,12 +8,21 @@ from psycopg import sql
 
 from jobs.repair.engine.model.reasons import BACK_TO_OLD_NUMBER, DELETED_LATER, NOT_FOUND, REWRITTEN
 from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, same_value
-from jobs.repair.engine.tables.catalog import as_text, column_list, names_where, same_text
+from jobs.repair.engine.tables.catalog import as_text, names_where, same_text
 from jobs.repair.engine.tables.column_types import adjusted_value
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+PLANNED = (
+    "pgbr_leaf",
+    "pgbr_tid",
+    "pgbr_found",
+    "pgbr_conflict",
+    "pgbr_round",
+    "pgbr_action",
+    "pgbr_columns",
+)
 NOTHING_TO_DO = f"pgbr_action = 'none', pgbr_conflict = NULL, pgbr_round = {NO_CONFLICT}"
 # What an update does with one of its columns, as SQL. The last four are conflicts.
 LEAVE, SET, ADJUST = "'-'", "'s'", "'a'"
@@ -28,9 +37,10 @@ def matching_statements(staged: Staged, counters: Collection[str]) -> Iterator[s
     yield from _comparisons(staged, counters)
     if staged.is_set:
         yield f"""
-            UPDATE {staged.plan} p
+            UPDATE {staged.plan.table} p
             SET pgbr_conflict = c.pgbr_reason, pgbr_round = 0, pgbr_columns = c.pgbr_columns
-            FROM {staged.interleaved} JOIN {staged.commits} c USING (pgbr_n) WHERE c.pgbr_n = p.pgbr_n"""
+            FROM {staged.interleaved} JOIN {staged.commits} c USING (pgbr_n)
+            WHERE {staged.plan.owns("p")} AND c.pgbr_n = p.pgbr_n"""
 
 
 def _comparisons(staged: Staged, counters: Collection[str]) -> Iterator[str]:
@@ -38,22 +48,23 @@ def _comparisons(staged: Staged, counters: Collection[str]) -> Iterator[str]:
     if staged.has_inserts and live.key:
         # An identical row is already back, unless it is one that the mistake wrote under this key.
         yield f"""
-            UPDATE {staged.plan} p SET {NOTHING_TO_DO} FROM {staged.rows} l
-            WHERE {live.same_key("l", "p")} AND ({same_text("l", "p", staged.names)}) IS TRUE
+            UPDATE {staged.plan.table} p SET {NOTHING_TO_DO} FROM {staged.rows} l
+            WHERE {staged.plan.owns("p")} AND {live.same_key("l", "p")}
+            AND ({same_text("l", "p", staged.names)}) IS TRUE
             AND NOT EXISTS (SELECT FROM {staged.new} n WHERE {live.same_key("n", "p")})"""
     if not (staged.changed or staged.has_deletes):
         return
     yield _updates_and_deletes(staged, counters)
-    yield f"ANALYZE {staged.plan}"
+    yield f"ANALYZE {staged.plan.table}"
     if staged.updates_any(live.key):
         # A row whose key was already set back is not found under its new key, but was not deleted.
         reverted = " AND ".join(
             f"({same_text('o', 'n', [name])} OR {same_text('o', 'l', [name])})" for name in staged.changed
         )
         yield f"""
-            UPDATE {staged.plan} p SET {NOTHING_TO_DO}
+            UPDATE {staged.plan.table} p SET {NOTHING_TO_DO}
             FROM {staged.pairs} JOIN {staged.rows} l ON {live.same_key("l", "o")}
-            WHERE p.pgbr_n = o.pgbr_n AND p.pgbr_tid IS NULL AND {reverted}
+            WHERE {staged.plan.owns("p")} AND p.pgbr_n = o.pgbr_n AND p.pgbr_tid IS NULL AND {reverted}
             AND NOT EXISTS (SELECT FROM {staged.new} x WHERE {live.same_key("x", "o")})"""
 
 
@@ -62,10 +73,9 @@ def _updates_and_deletes(staged: Staged, counters: Collection[str]) -> str:
     names = [column.name for column in (*staged.stored, *staged.unlinked)]
     is_gone = "l.pgbr_tid IS NULL"
     is_back = f"o.pgbr_n IS NOT NULL AND {LEAVE} = ALL (s.states)"
-    return f"""
-        INSERT INTO {staged.plan} (pgbr_n, pgbr_leaf, pgbr_tid, pgbr_conflict, pgbr_round, pgbr_action,
-            pgbr_columns, {column_list(names)})
-        SELECT n.pgbr_n, l.pgbr_leaf, l.pgbr_tid, c.reason,
+    found = as_text("l", staged.changed) if staged.is_unlocked else "NULL"
+    rows = f"""
+        SELECT n.pgbr_n, l.pgbr_leaf, l.pgbr_tid, {found}, c.reason,
             CASE WHEN c.reason IS NULL THEN {NO_CONFLICT} ELSE 0 END,
             CASE WHEN c.reason IS NULL AND ({is_gone} OR {is_back}) THEN 'none'
                 WHEN o.pgbr_n IS NULL THEN 'delete' ELSE 'update' END,
@@ -74,6 +84,7 @@ def _updates_and_deletes(staged: Staged, counters: Collection[str]) -> str:
         FROM {_with_live_rows(staged)} LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n,
         LATERAL (SELECT {column_states(staged, counters)} AS states OFFSET 0) s,
         LATERAL (SELECT {conflict_reason(staged, staged.first_values)} AS reason OFFSET 0) c"""
+    return staged.plan.insert([*PLANNED, *names], rows)
 
 
 def column_states(staged: Staged, counters: Collection[str]) -> str:

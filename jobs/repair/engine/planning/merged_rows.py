@@ -159,16 +159,19 @@ def _merge_column(session: Session, staged: Staged, column: LiveColumn, query: s
         if not file.tell():
             return
         file.seek(0)
-        session.execute(f"CREATE TEMPORARY TABLE {RESULTS} (pgbr_n bigint, live text, merged text)")
+        session.execute(
+            f"CREATE TEMPORARY TABLE IF NOT EXISTS {RESULTS} (pgbr_n bigint, live text, merged text)"
+        )
         with session.cursor().copy(f"COPY {RESULTS} FROM STDIN") as copy:
             while piece := file.read(COPY_BYTES):
                 copy.write(piece)
     statements = [f"ANALYZE {RESULTS} (pgbr_n)"]
     value_type = "text" if column.is_text else column.base_type
     for table, value in ((staged.old, "merged"), (staged.new, "live")):
-        statements.append(f"""UPDATE {table} t SET {quote_identifier(column.name)} = r.{value}::{value_type}
-            FROM {RESULTS} r WHERE r.pgbr_n = t.pgbr_n""")
-    run_together(session, [*statements, f"DROP TABLE {RESULTS}"])
+        statements.append(f"""
+            UPDATE {table.table} t SET {quote_identifier(column.name)} = r.{value}::{value_type}
+            FROM {RESULTS} r WHERE {table.owns("t")} AND r.pgbr_n = t.pgbr_n""")
+    run_together(session, [*statements, f"TRUNCATE {RESULTS}"])
 
 
 def _merge_history(staged: Staged, column: LiveColumn, changes: list[_Change]) -> list[_Result]:

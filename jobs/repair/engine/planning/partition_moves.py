@@ -35,17 +35,17 @@ def mark_moved(session: Session, staged: Staged) -> None:
     is_same_row = _same_row(session, staged, is_id=partial(_may_be_id, session, staged.live))
     if not is_same_row:
         return
-    has_moved = f"""n.pgbr_n = p.pgbr_n AND EXISTS (
+    has_moved = f"""{staged.plan.owns("p")} AND n.pgbr_n = p.pgbr_n AND EXISTS (
         SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (
             SELECT FROM {staged.plan} x WHERE (x.pgbr_leaf, x.pgbr_tid) = (l.pgbr_leaf, l.pgbr_tid)))"""
     if staged.has_deletes:
         session.execute(f"""
-            UPDATE {staged.plan} p SET pgbr_action = 'delete', {set_conflict(reasons.MOVED)}
+            UPDATE {staged.plan.table} p SET pgbr_action = 'delete', {set_conflict(reasons.MOVED)}
             FROM {staged.new} n WHERE p.pgbr_action = 'none' AND {has_moved}
             AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = p.pgbr_n)""")
     if lacks_updated:
         session.execute(f"""
-            UPDATE {staged.plan} p SET {set_conflict(reasons.MOVED_LATER)}
+            UPDATE {staged.plan.table} p SET {set_conflict(reasons.MOVED_LATER)}
             FROM {staged.new} n WHERE {is_gone} AND {has_moved}""")
 
 

@@ -23,23 +23,25 @@ from pgbr.util.text import pluralize
 
 def load(session: Session, staged: Staged, loader: Loader) -> None:
     """Load the rows that the source has left out."""
-    loader(staged.index, "staying", _destination(session, staged))
+    _create(session, staged)
+    loader(staged.index, "staying", staged.remaining, staged.names)
 
 
 def add(session: Session, staged: Staged, numbers: str) -> None:
     """Add the inserted rows whose numbers the query returns."""
     if staged.has_inserts and staged.has_deletes:
-        session.execute(f"""
-            INSERT INTO {_destination(session, staged)} SELECT pgbr_n, {column_list(staged.names)}
-            FROM {staged.new} WHERE pgbr_n IN ({numbers}) LIMIT {MAX_ROWS}""")
+        _create(session, staged)
+        rows = f"""SELECT pgbr_n, {column_list(staged.names)}
+            FROM {staged.new} WHERE pgbr_n IN ({numbers}) LIMIT {MAX_ROWS}"""
+        session.execute(staged.remaining.insert(staged.names, rows))
 
 
 def find_similar(session: Session, staged: Staged) -> None:
     """Record which remaining rows resemble which deleted ones. Call this before the lock."""
     if staged.has_remaining and staged.has_inserts:
         likeness = Likeness(session, staged.live, staged.names)
-        if remaining := likeness.read(staged.remaining, "pgbr_n"):
-            staged.similar = list(likeness.matches(likeness.read(staged.plan, "pgbr_n"), remaining))
+        if remaining := likeness.read(str(staged.remaining), "pgbr_n"):
+            staged.similar = list(likeness.matches(likeness.read(str(staged.plan), "pgbr_n"), remaining))
 
 
 def risks(session: Session, staged: Staged, *, is_allowed: bool) -> Iterator[FoundRisk]:
@@ -54,8 +56,8 @@ def risks(session: Session, staged: Staged, *, is_allowed: bool) -> Iterator[Fou
         if not returning.isdisjoint(gone):
             similar.update(later)
     if similar:
-        numbers = number_list(similar)
-        session.execute(f"UPDATE {staged.remaining} SET pgbr_replaces = true WHERE pgbr_n IN ({numbers})")
+        session.execute(f"""UPDATE {staged.remaining.table} r SET pgbr_replaces = true
+            WHERE {staged.remaining.owns("r")} AND pgbr_n IN ({number_list(similar)})""")
         message = (
             f"Likely duplicates in {staged.live.name}: the rows that come back resemble "
             f"{pluralize(len(similar), 'inserted row')} that the repair leaves in place."
@@ -69,12 +71,10 @@ def samples(session: Session, staged: Staged) -> Iterator[Sample]:
         return
     for (values,) in session.execute(f"""
         SELECT {sample_values("r", staged.names)} FROM {staged.remaining} r
-        ORDER BY pgbr_replaces DESC NULLS LAST, pgbr_n LIMIT {MAX_SAMPLES}"""):
+        ORDER BY pgbr_replaces DESC, pgbr_n LIMIT {MAX_SAMPLES}"""):
         yield Sample(staged.live.name, "none", staged.names, None, decode_values(values), staged.live.key)
 
 
-def _destination(session: Session, staged: Staged) -> str:
-    if not staged.has_remaining:
-        session.execute(f"CREATE TEMPORARY TABLE {staged.remaining} (LIKE {staged.new}) ON COMMIT DROP")
-        staged.has_remaining = True
-    return f"{staged.remaining} (pgbr_n, {column_list(staged.names)})"
+def _create(session: Session, staged: Staged) -> None:
+    staged.remaining.create_like(session, staged.new)
+    staged.has_remaining = True

@@ -44,18 +44,17 @@ def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
     """Leave out the rows whose numbers the query does not return. A set's conflicts stay."""
     known = " UNION ALL ".join(numbers_of(staged, kind) for kind in KINDS)
     # One table serves all calls, because each new one takes slots in the server's lock table.
-    session.execute("CREATE TEMPORARY TABLE IF NOT EXISTS pgbr_unwanted (pgbr_n bigint) ON COMMIT DROP")
-    unwanted = session.execute(
-        f"INSERT INTO pgbr_unwanted ({known}) EXCEPT ({numbers}) EXCEPT TABLE {staged.interleaved}"
-    )
+    session.execute("CREATE TEMPORARY TABLE IF NOT EXISTS pgbr_unwanted (pgbr_n bigint)")
+    unwanted = session.execute(f"""INSERT INTO pgbr_unwanted
+        ({known}) EXCEPT ({numbers}) EXCEPT SELECT pgbr_n FROM {staged.interleaved}""")
     session.execute("ANALYZE pgbr_unwanted")
     remaining_inserts.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
     for table in (staged.plan, staged.new, staged.old):
-        deleted = session.execute(f"DELETE FROM {table} WHERE pgbr_n IN (TABLE pgbr_unwanted)").rowcount
+        deleted = session.execute(table.delete("TABLE pgbr_unwanted")).rowcount
         if deleted and table != staged.old:  # That also has the updates which changed nothing.
             staged.is_cut = True
     session.execute("TRUNCATE pgbr_unwanted")
-    if unwanted.rowcount > MAX_DEAD_ROWS:
+    if unwanted.rowcount > MAX_DEAD_ROWS and not staged.plan.is_shared:
         _compact(session, staged)
     describe_changes(session, staged)
 
@@ -77,7 +76,7 @@ def keep_parts(
 
 
 def keep_nothing(session: Session, staged: Staged) -> None:
-    session.execute(f"DELETE FROM {staged.interleaved}")
+    session.execute(staged.interleaved.clear())
     keep_rows(session, staged, NO_ROWS)
     _forget_dropped_columns(staged, ())
 
@@ -88,8 +87,8 @@ def _compact(session: Session, staged: Staged) -> None:
     for table, more in ((staged.plan, ""), (staged.old, ""), (staged.new, ", pgbr_replaces")):
         session.execute(f"""
             CREATE TEMPORARY TABLE pgbr_wanted AS SELECT {columns}{more} FROM {table};
-            TRUNCATE {table};
-            INSERT INTO {table} ({columns}{more}) TABLE pgbr_wanted;
+            TRUNCATE {table.table};
+            INSERT INTO {table.table} ({columns}{more}) TABLE pgbr_wanted;
             DROP TABLE pgbr_wanted""")
 
 
@@ -99,8 +98,9 @@ def _mask_other_columns(session: Session, staged: Staged, columns: Collection[st
     if not others:
         return
     masked = session.execute(f"""
-        UPDATE {staged.old} o SET ({column_list(others)}) = ROW({", ".join(qualified("n", others))})
-        FROM {staged.new} n WHERE n.pgbr_n = o.pgbr_n AND NOT {same_text("o", "n", others)}
+        UPDATE {staged.old.table} o SET ({column_list(others)}) = ROW({", ".join(qualified("n", others))})
+        FROM {staged.new} n WHERE {staged.old.owns("o")} AND n.pgbr_n = o.pgbr_n
+        AND NOT {same_text("o", "n", others)}
         AND NOT EXISTS (SELECT FROM ({whole}) w WHERE w.pgbr_n = o.pgbr_n)""")
     staged.is_cut |= bool(masked.rowcount)
 

@@ -51,8 +51,9 @@ def include_renumbered(session: Session, staged: Staged, tree: Tree) -> None:
     """If the tree has conflicts, give their reason to the rows in which only bounds changed later."""
     reason = sql.quote(reason_for(tree))
     session.execute(f"""
-        UPDATE {staged.plan} SET pgbr_conflict = {reason}, pgbr_columns = NULL
-        WHERE pgbr_columns <@ {text_array([tree.left, tree.right])} AND cardinality(pgbr_columns) > 0
+        UPDATE {staged.plan.table} p SET pgbr_conflict = {reason}, pgbr_columns = NULL
+        WHERE {staged.plan.owns("p")}
+        AND pgbr_columns <@ {text_array([tree.left, tree.right])} AND cardinality(pgbr_columns) > 0
         AND EXISTS (SELECT FROM {staged.plan} WHERE pgbr_conflict = {reason})""")
 
 

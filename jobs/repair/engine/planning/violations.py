@@ -30,7 +30,7 @@ def final_rows(staged: Staged, condition: str) -> str:
     """Return a subquery for rows of the plan, in which the updates have their new generated values."""
     regenerated = staged.regenerated
     if not regenerated:
-        return f"(SELECT * FROM {staged.plan} WHERE {condition})"
+        return staged.plan.where(condition)
     columns = ["pgbr_n", "pgbr_action", "pgbr_leaf", "pgbr_tid"]
     for column in staged.columns:
         name = quote_identifier(column.name)
@@ -39,7 +39,7 @@ def final_rows(staged: Staged, condition: str) -> str:
             columns.append(f"{value}{column.collate} AS {name}")
         else:
             columns.append(name)
-    return f"(SELECT {', '.join(columns)} FROM {staged.plan} WHERE {condition})"
+    return f"(SELECT {', '.join(columns)} FROM {staged.plan.where(condition)} AS planned)"
 
 
 def generate_for_inserts(session: Session, staged: Staged) -> None:
@@ -47,13 +47,9 @@ def generate_for_inserts(session: Session, staged: Staged) -> None:
     columns = [column for column in staged.unlinked if column.name not in staged.unknown_columns]
     if not (staged.has_inserts and columns):
         return
-    # Unlike an UPDATE, this leaves no dead rows for the scans under the lock.
-    changes = [
-        f"""ALTER {quote_identifier(column.name)} TYPE {column.base_type}{column.collate}
-            USING CASE WHEN pgbr_conflict IS NULL THEN {_generated_value(column)} END"""
-        for column in columns
-    ]
-    statement = f"ALTER TABLE {staged.plan} {', '.join(changes)}; ANALYZE {staged.plan}"
+    values = [f"{quote_identifier(column.name)} = {_generated_value(column)}" for column in columns]
+    statement = f"""UPDATE {staged.plan.table} p SET {", ".join(values)}
+        WHERE {staged.plan.owns("p")} AND pgbr_conflict IS NULL; ANALYZE {staged.plan.table}"""
     checks = [(staged, generation_check(column, "insert")) for column in columns]
     without_failing_rows(session, partial(session.execute, statement), checks)
 
@@ -77,8 +73,8 @@ def marking_statements(staged: Staged, checks: Sequence[Check]) -> Iterator[str]
             WITH found AS MATERIALIZED (
                 SELECT pgbr_n, {reason} AS reason FROM {final_rows(staged, IS_PENDING)} p
                 WHERE {reason} IS NOT NULL)
-            UPDATE {staged.plan} p SET pgbr_conflict = found.reason, pgbr_round = 0
-            FROM found WHERE found.pgbr_n = p.pgbr_n AND EXISTS (TABLE found)"""
+            UPDATE {staged.plan.table} p SET pgbr_conflict = found.reason, pgbr_round = 0
+            FROM found WHERE {staged.plan.owns("p")} AND found.pgbr_n = p.pgbr_n AND EXISTS (TABLE found)"""
 
 
 def without_failing_rows(
@@ -111,11 +107,13 @@ def _mark_errors(session: Session, staged: Staged, check: Check) -> None:
         #variable_conflict use_column
         DECLARE pgbr_row tid;
         BEGIN
-            FOR pgbr_row IN SELECT ctid FROM {staged.plan} WHERE {IS_PENDING} LOOP
+            FOR pgbr_row IN
+                SELECT ctid FROM {staged.plan.table} p WHERE {staged.plan.owns("p")} AND {IS_PENDING}
+            LOOP
                 BEGIN
                     PERFORM {_first_violation(staged, [check])} FROM {one_row} p;
                 EXCEPTION WHEN {ROW_CONDITIONS} THEN
-                    UPDATE {staged.plan} SET pgbr_conflict = {_reason(check)}, pgbr_round = 0
+                    UPDATE {staged.plan.table} SET pgbr_conflict = {_reason(check)}, pgbr_round = 0
                     WHERE ctid = pgbr_row;
                 END;
             END LOOP;

@@ -80,7 +80,7 @@ def create_missing(
 
 def _is_incomplete(session: Session, changes: TableChanges) -> bool:
     """Return whether the table or a column is missing. One that was created again keeps its definition."""
-    for table in live_tables(session, changes):
+    for table in filter(None, live_tables(session, [changes])):
         names = {column.name for column in queries.list_columns(session, table)}
         return any(column.name not in names for column in changes.dropped)
     return True
@@ -150,8 +150,8 @@ def _fill_only_empty(session: Session, staged: Staged, column: LiveColumn) -> No
     is_same_row = staged.live.same_key("l", "n")
     quoted = quote_identifier(name)
     session.execute(
-        f"UPDATE {staged.new} n SET {quoted} = l.{quoted} FROM {staged.rows} l "
-        f"WHERE {is_same_row} AND {is_empty}"
+        f"UPDATE {staged.new.table} n SET {quoted} = l.{quoted} FROM {staged.rows} l "
+        f"WHERE {staged.new.owns('n')} AND {is_same_row} AND {is_empty}"
     )
     has_value = f"EXISTS (SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT {is_empty})"
     if rows := _forget_old_values(session, staged, [name], has_value):
@@ -164,6 +164,6 @@ def _fill_only_empty(session: Session, staged: Staged, column: LiveColumn) -> No
 def _forget_old_values(session: Session, staged: Staged, names: list[str], condition: str) -> int:
     """Leave columns out of the updates whose new row n meets a condition, and return their number."""
     return session.execute(f"""
-        UPDATE {staged.old} o SET ({column_list(names)}) = ROW({", ".join(qualified("n", names))})
-        FROM {staged.new} n
-        WHERE n.pgbr_n = o.pgbr_n AND NOT {same_text("o", "n", names)} AND {condition}""").rowcount
+        UPDATE {staged.old.table} o SET ({column_list(names)}) = ROW({", ".join(qualified("n", names))})
+        FROM {staged.new} n WHERE {staged.old.owns("o")} AND n.pgbr_n = o.pgbr_n
+        AND NOT {same_text("o", "n", names)} AND {condition}""").rowcount

@@ -39,13 +39,14 @@ def find_edits(session: Session, staged: Staged) -> None:
                 unnest({differing_names("o", "n", staged.names)}) AS pgbr_name
             GROUP BY pgbr_history
         )
-        UPDATE {staged.commits} c SET pgbr_edited = e.names FROM edited e
-        WHERE e.pgbr_history = c.pgbr_history AND NOT e.names && {text_array(staged.live.key)}
+        UPDATE {staged.commits.table} c SET pgbr_edited = e.names FROM edited e
+        WHERE {staged.commits.owns("c")} AND e.pgbr_history = c.pgbr_history
+        AND NOT e.names && {text_array(staged.live.key)}
         AND NOT EXISTS (SELECT FROM {staged.new} n WHERE n.pgbr_n = c.pgbr_n)""")
     # With an insert of the same key, the delete is half of an update.
     session.execute(f"""
-        UPDATE {staged.commits} c SET pgbr_edited = NULL FROM {staged.plan} o
-        WHERE o.pgbr_n = c.pgbr_n AND pgbr_edited IS NOT NULL AND EXISTS (
+        UPDATE {staged.commits.table} c SET pgbr_edited = NULL FROM {staged.plan} o
+        WHERE {staged.commits.owns("c")} AND o.pgbr_n = c.pgbr_n AND pgbr_edited IS NOT NULL AND EXISTS (
             SELECT FROM {staged.new} n JOIN {staged.commits} x USING (pgbr_n)
             WHERE {staged.live.same_key("n", "o")} AND x.pgbr_commit >= c.pgbr_commit)""")
 
@@ -57,13 +58,15 @@ def discard(session: Session, staged: Staged, names: Collection[str]) -> None:
     columns = column_list(staged.names)
     deletes = f"(SELECT * FROM {staged.commits} WHERE pgbr_origin = 'discarded') d"
     replaced = f"SELECT c.pgbr_n FROM {staged.commits} c JOIN {deletes} USING (pgbr_history)"
+    first_forms = (
+        f"SELECT d.pgbr_n, {columns} FROM {deletes} JOIN {staged.ends} e ON e.pgbr_n = d.pgbr_history"
+    )
     session.execute(f"""
-        UPDATE {staged.commits} SET pgbr_origin = 'discarded' WHERE pgbr_edited <@ {text_array(names)};
-        ANALYZE {staged.commits};
-        DELETE FROM {staged.plan} WHERE pgbr_n IN ({replaced});
-        DELETE FROM {staged.new} WHERE pgbr_n IN ({replaced});
-        INSERT INTO {staged.plan} (pgbr_n, {columns})
-        SELECT d.pgbr_n, {columns} FROM {deletes} JOIN {staged.ends} e ON e.pgbr_n = d.pgbr_history""")
+        UPDATE {staged.commits.table} c SET pgbr_origin = 'discarded'
+        WHERE {staged.commits.owns("c")} AND pgbr_edited <@ {text_array(names)};
+        ANALYZE {staged.commits.table};
+        {staged.plan.delete(replaced)}; {staged.new.delete(replaced)};
+        {staged.plan.insert(staged.names, first_forms)}""")
 
 
 def blocking_columns(session: Session, staged: Staged) -> list[str]:

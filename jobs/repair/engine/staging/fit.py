@@ -19,6 +19,7 @@ from jobs.repair.engine.tables.column_mapping import (
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.column_types import may_hold, shorter_length
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
+from jobs.repair.engine.tables.partitions import rows_by_table
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
 from jobs.target.tables.queries import Table
@@ -29,9 +30,10 @@ from pgbr.util.text import quote_identifier
 
 # These stand beside the user's columns in temporary tables and in the download of skipped rows.
 RESERVED = re.compile(
-    "pgbr_(action|columns|commit|conflict|copy|earlier|edited|ends|history|inserted|interleaved|is_last|leaf"
-    "|n|name|order|origin|reason|replaces|round|row|table|text|tid|displaced|new|old)"
+    "pgbr_(action|columns|commit|conflict|copy|earlier|edited|ends|found|history|inserted|interleaved|is_last"
+    "|leaf|n|name|order|origin|owner|reason|replaces|round|row|table|text|tid|displaced|new|old)"
 )
+TREE = "SELECT member::bigint, relispartition FROM pg_class WHERE oid = member"
 TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repair."
 
 
@@ -85,25 +87,37 @@ def hints_by_table(changes: Changes, map_columns: Sequence[str], common: Hints) 
     return [replace(common, mapping=mappings[table.key]) for table in changes.tables]
 
 
-def live_tables(session: Session, changes: TableChanges) -> list[Table]:
-    """Return the relation that the changes belong to, or none if it is gone."""
-    if changes.is_compared:
-        return queries.find_tables(session, [changes.key])
-    return queries.tables_by_oid(session, [changes.oid])
+def live_tables(session: Session, tables: Sequence[TableChanges]) -> list[Table | None]:
+    """Return the relation that each table's changes belong to, or None if it is gone."""
+    named = queries.find_tables(session, [one.key for one in tables if one.is_compared])
+    by_key = {table.key: table for table in named}
+    by_oid = {table.oid: table for table in queries.tables_by_oid(session, [one.oid for one in tables])}
+    return [by_key.get(one.key) if one.is_compared else by_oid.get(one.oid) for one in tables]
 
 
-def find_table(session: Session, changes: TableChanges) -> Table:
+def find_tables(session: Session, tables: Sequence[TableChanges]) -> list[Table]:
+    """Return the live table of each, or raise `JobFailed` if one of them cannot be repaired."""
+    found = []
+    for changes, table in zip(tables, live_tables(session, tables), strict=True):
+        if table is None or table.kind not in ("r", "p"):
+            other_cause = "renamed" if changes.is_compared else "replaced"
+            raise JobFailed(
+                f"The table {qualified_name(changes.key)} was dropped or {other_cause}. To bring back the "
+                "whole table, restore or recover it with `--table`."
+            )
+        found.append(table)
+    trees = rows_by_table(session, TREE, [table.oid for table in found])
+    members = {member.oid: member for member in queries.with_partitions(session, found)}
+    for changes, table in zip(tables, found, strict=True):
+        tree = [members[oid] for oid, _ in trees[table.oid]]
+        _, is_partition = trees[table.oid][0]
+        _require_repairable(changes, tree, is_partition=is_partition)
+    return found
+
+
+def _require_repairable(changes: TableChanges, tree: Sequence[Table], *, is_partition: bool) -> None:
     name = qualified_name(changes.key)
-    found = live_tables(session, changes)
-    other_cause = "renamed" if changes.is_compared else "replaced"
-    if not found or found[0].kind not in ("r", "p"):
-        raise JobFailed(
-            f"The table {name} was dropped or {other_cause}. To bring back the whole table, restore or "
-            "recover it with `--table`."
-        )
-    tree = queries.with_partitions(session, found)
-    has_all_partitions = {one.oid for one in tree}.issuperset(changes.partitions)
-    if not has_all_partitions or queries.with_ancestors(session, found) != found:
+    if is_partition or not {one.oid for one in tree}.issuperset(changes.partitions):
         raise JobFailed(
             f"A partition of {name} was detached or dropped, or the table itself was attached to another. "
             "Repair the missing rows from a time instead (`--at`)."
@@ -116,7 +130,6 @@ def find_table(session: Session, changes: TableChanges) -> Table:
                 f'The table {qualified_name(table.key)} belongs to "{table.owner}", and a repair needs that '
                 f"role, a member of it or a PostgreSQL superuser. {ROLE_ADVICE}"
             )
-    return found[0]
 
 
 def refuse_swapped(session: Session, changes: TableChanges, live: Description, hints: Hints) -> None:

@@ -89,7 +89,7 @@ def _forget_unfit(session: Session, staged: Staged) -> None:
     for column in sorted(absent, key=lambda column: bool(column.generated)):
         for table in tables:
             session.execute(
-                f"ALTER TABLE {table} DROP IF EXISTS {quote_identifier(column.name)}, "
+                f"ALTER TABLE {table.table} DROP IF EXISTS {quote_identifier(column.name)}, "
                 f"ADD {column_definition(staged, column)}"
             )
     describe_changes(session, staged)

@@ -64,7 +64,9 @@ def fill_defaults(session: Session, staged: Staged) -> None:
         if column.is_generated_from(staged.unknown_columns):
             staged.unknown_columns.add(column.name)
     if assignments:
-        session.execute(f"UPDATE {staged.plan} SET {', '.join(assignments)}; ANALYZE {staged.plan}")
+        session.execute(f"""
+            UPDATE {staged.plan.table} p SET {", ".join(assignments)} WHERE {staged.plan.owns("p")};
+            ANALYZE {staged.plan.table}""")
 
 
 def _is_stable(session: Session, column: LiveColumn) -> bool:

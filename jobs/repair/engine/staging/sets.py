@@ -18,12 +18,15 @@ from psycopg import sql
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.staging import edits
+from jobs.repair.engine.staging.pools import refill
 from jobs.repair.engine.staging.staged import Loader, Staged
 from jobs.repair.engine.tables.catalog import column_list, qualified, same_text
 from pgbr.postgres.client.connection.session import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+COMMIT_COLUMNS = """pgbr_history bigint, pgbr_commit bigint, pgbr_interleaved bool, pgbr_origin text,
+    pgbr_reason text, pgbr_columns text[], pgbr_row bigint, pgbr_edited text[]"""
 LINKS = "pg_temp.pgbr_links"
 # What happens to a key within one commit, in this order.
 GIVEN_UP, FREE_AFTER_DELETE, FREE_BEFORE_INSERT, TAKEN = range(4)
@@ -43,30 +46,20 @@ def load_own_changes(session: Session, staged: Staged, load: Loader, discarded: 
     The plan must still have all old rows. The replaced forms stay in `staged.ends`.
     """
     columns = column_list(["pgbr_n", *staged.names])
+    commits, plan, new = staged.commits, staged.plan, staged.new
+    load(staged.index, "commits", commits, ["pgbr_history", "pgbr_commit", "pgbr_interleaved", "pgbr_origin"])
+    split = f"SELECT pgbr_history FROM {commits} WHERE pgbr_origin = 'wal'"
+    ends = f"""SELECT {columns}, false FROM {plan} WHERE pgbr_n IN ({split})
+        UNION ALL SELECT {columns}, true FROM {new} WHERE pgbr_n IN ({split})"""
     session.execute(f"""
-        CREATE TEMPORARY TABLE {staged.commits} (
-            pgbr_n bigint, pgbr_history bigint, pgbr_commit bigint, pgbr_interleaved bool, pgbr_origin text,
-            pgbr_reason text, pgbr_columns text[], pgbr_row bigint, pgbr_edited text[]
-        ) ON COMMIT DROP""")
-    load(
-        staged.index,
-        "commits",
-        f"{staged.commits} (pgbr_n, pgbr_history, pgbr_commit, pgbr_interleaved, pgbr_origin)",
-    )
-    is_split = f"pgbr_n IN (SELECT pgbr_history FROM {staged.commits} WHERE pgbr_origin = 'wal')"
-    session.execute(f"""
-        ANALYZE {staged.commits}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n);
-        CREATE TEMPORARY TABLE {staged.ends} ON COMMIT DROP AS
-        SELECT false AS pgbr_is_last, {columns} FROM {staged.plan} WHERE {is_split}
-        UNION ALL SELECT true, {columns} FROM {staged.new} WHERE {is_split};
-        DELETE FROM {staged.plan} WHERE {is_split};
-        DELETE FROM {staged.new} WHERE {is_split};
-        DELETE FROM {staged.interleaved} WHERE {is_split};
-        UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.INTERLEAVED)}
-        WHERE pgbr_n IN (TABLE {staged.interleaved})""")
-    load(staged.index, "own_old", f"{staged.plan} ({columns})")
-    load(staged.index, "own_new", f"{staged.new} ({columns})")
-    session.execute(f"ANALYZE {staged.ends}, {staged.plan} (pgbr_n), {staged.new} (pgbr_n)")
+        ANALYZE {commits.table}, {plan.table} (pgbr_n), {new.table} (pgbr_n);
+        {staged.ends.insert([*staged.names, "pgbr_is_last"], ends)};
+        {plan.delete(split)}; {new.delete(split)}; {staged.interleaved.delete(split)};
+        UPDATE {commits.table} c SET pgbr_reason = {sql.quote(reasons.INTERLEAVED)}
+        WHERE {commits.owns("c")} AND pgbr_n IN (SELECT pgbr_n FROM {staged.interleaved})""")
+    load(staged.index, "own_old", plan, staged.names)
+    load(staged.index, "own_new", new, staged.names)
+    session.execute(f"ANALYZE {staged.ends.table}, {plan.table} (pgbr_n), {new.table} (pgbr_n)")
     edits.find_edits(session, staged)
     edits.discard(session, staged, discarded)
 
@@ -76,14 +69,15 @@ def doubt_unread(session: Session, staged: Staged) -> None:
     if staged.is_set:
         session.execute(f"""
             WITH doubted AS (
-                UPDATE {staged.commits} SET pgbr_reason = {sql.quote(reasons.UNREAD)}
-                WHERE pgbr_origin = 'unread' AND pgbr_reason IS NULL RETURNING pgbr_n
+                UPDATE {staged.commits.table} c SET pgbr_reason = {sql.quote(reasons.UNREAD)}
+                WHERE {staged.commits.owns("c")} AND pgbr_origin = 'unread' AND pgbr_reason IS NULL
+                RETURNING pgbr_n
             )
-            INSERT INTO {staged.interleaved} TABLE doubted""")
+            {staged.interleaved.insert((), "TABLE doubted")}""")
 
 
 def link_changes(session: Session, staged: Staged) -> None:
-    """Create `LINKS`, which orders the changes of each row. The caller drops it.
+    """Fill `LINKS`, which orders the changes of each row.
 
     A revert finds a row by its key, so a change continues the one that last left or deleted a row with that
     key. Without a key, it continues the row's versions in the WAL. For each change, `pgbr_earlier` is the one
@@ -105,8 +99,7 @@ def link_changes(session: Session, staged: Staged) -> None:
         WHERE NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n)
         UNION ALL SELECT pgbr_n, pgbr_commit, {TAKEN}, true, {new_key}
         FROM {staged.new} n JOIN {staged.commits} c USING (pgbr_n)"""
-    session.execute(f"""
-        CREATE TEMPORARY TABLE {LINKS} AS
+    links = f"""
         SELECT pgbr_n, pgbr_n AS pgbr_row, max(earlier) AS pgbr_earlier,
             bool_or(is_displaced) AS pgbr_displaced
         FROM (
@@ -117,9 +110,9 @@ def link_changes(session: Session, staged: Staged) -> None:
                     AS is_displaced
             FROM ({events}) AS events
             WINDOW w AS (PARTITION BY {column_list(key)} ORDER BY pgbr_commit, pgbr_order)
-        ) AS neighbours GROUP BY pgbr_n;
-        CREATE UNIQUE INDEX ON {LINKS} (pgbr_n);
-        ANALYZE {LINKS}""")
+        ) AS neighbours GROUP BY pgbr_n"""
+    refill(session, LINKS, links, key="pgbr_n")
+    session.execute(f"ANALYZE {LINKS}")
     # A join would read all links for each change of a long history. The subquery uses the index.
     session.execute(f"""
         WITH RECURSIVE members (newest, member) AS (
@@ -150,11 +143,11 @@ def mark_ambiguous(session: Session, staged: Staged, by_old: Sequence[str], by_n
             AND pgbr_row IN ({_intersection([has_new, *by_new])})
             INTERSECT SELECT pgbr_row FROM {LINKS} JOIN unmatched USING (pgbr_n)
         )
-        UPDATE {staged.commits} c SET pgbr_reason = {sql.quote(reasons.AMBIGUOUS)}
-        FROM {LINKS} k JOIN ambiguous USING (pgbr_row) WHERE k.pgbr_n = c.pgbr_n AND pgbr_reason IS NULL
+        UPDATE {staged.commits.table} c SET pgbr_reason = {sql.quote(reasons.AMBIGUOUS)}
+        FROM {LINKS} k JOIN ambiguous USING (pgbr_row)
+        WHERE {staged.commits.owns("c")} AND k.pgbr_n = c.pgbr_n AND pgbr_reason IS NULL
         -- An insert is marked too, because `--where-new` leaves out the delete that came before it.
-        AND c.pgbr_n IN (TABLE unmatched UNION ({has_new} EXCEPT ({has_old})));
-        DROP TABLE {LINKS}""")
+        AND c.pgbr_n IN (TABLE unmatched UNION ({has_new} EXCEPT ({has_old})))""")
     return f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_reason = {sql.quote(reasons.AMBIGUOUS)}"
 
 
@@ -167,16 +160,17 @@ def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> N
         return
     with hashed_joins(session):
         link_changes(session, staged)
+        unknown = f"TABLE marked EXCEPT SELECT pgbr_n FROM {staged.interleaved}"
         session.execute(f"""
             WITH marked AS (
-                UPDATE {staged.commits} c SET pgbr_reason = {sql.quote(reasons.RELOADED)}
+                UPDATE {staged.commits.table} c SET pgbr_reason = {sql.quote(reasons.RELOADED)}
                 FROM {LINKS} k JOIN {staged.new} n USING (pgbr_n)
                 JOIN {staged.plan} p ON p.pgbr_n = k.pgbr_earlier
-                WHERE c.pgbr_n = n.pgbr_n AND NOT {same_text("p", "n", columns)}
+                WHERE {staged.commits.owns("c")} AND c.pgbr_n = n.pgbr_n
+                AND NOT {same_text("p", "n", columns)}
                 AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n) RETURNING c.pgbr_n
             )
-            INSERT INTO {staged.interleaved} TABLE marked EXCEPT TABLE {staged.interleaved};
-            DROP TABLE {LINKS}""")
+            {staged.interleaved.insert((), unknown)}""")
 
 
 def _intersection(queries: Sequence[str]) -> str:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from psycopg import sql
@@ -12,6 +13,7 @@ from jobs.repair.engine.model.changes import DroppedColumn, DroppedObject, Part,
 from jobs.repair.engine.model.conventions import holds_secret, title_columns
 from jobs.repair.engine.model.later_writes import LaterWrites
 from jobs.repair.engine.staging.fit import Fit
+from jobs.repair.engine.staging.pools import Pool, Rows
 from jobs.repair.engine.tables.catalog import Description, LiveColumn, Reference, same_text
 from jobs.repair.engine.tables.column_types import is_number
 from jobs.target.tables.trigger_writes import Trigger
@@ -29,8 +31,8 @@ EXACT_TYPES = frozenset({
     "timestamp with time zone", "timestamp without time zone",
 })  # fmt: skip
 
-# Loads one part of the table at an index of `Changes.tables` into a table, given with its column list.
-Loader = Callable[[int, Part, str], None]
+# Loads one part of the table at an index of `Changes.tables` into some columns of a temporary table.
+Loader = Callable[[int, Part, Rows, Sequence[str]], None]
 
 
 @dataclass
@@ -52,13 +54,13 @@ class Merges:
         return f"p.pgbr_n = ANY ('{{{','.join(map(str, self.rows))}}}'::bigint[])"
 
 
-@dataclass
+@dataclass(eq=False)
 class Staged:
     """One table's changes, in temporary tables that have its live column names and the number `pgbr_n`.
 
     The changes pass through these phases. An Undo skips the second and the fourth.
 
-    1. Loading. `loading.stage` creates four tables. `new` has the rows to delete or update, as they are
+    1. Loading. `loading.stage` fills four tables. `new` has the rows to delete or update, as they are
        expected to be, `old` the earlier form of the updated ones, and `plan` the rows to insert.
        `interleaved` has the numbers of a set's conflicts that no selection removes. For a set,
        `sets.load_own_changes` adds `commits` and `ends`. In `new`, `pgbr_replaces` marks an inserted row that
@@ -81,6 +83,7 @@ class Staged:
        - `pgbr_leaf` and `pgbr_tid`: the position of the live row.
        - `pgbr_conflict` and `pgbr_round`: why it is skipped, and the round of checks that found that.
        - `pgbr_columns`: the columns of an update in which a later write conflicts.
+       - `pgbr_found`: the live values of the `changed` columns as text, if the plan `is_unlocked`.
 
        For exclusion constraints, `written` is an indexed copy of the rows to insert or update.
     6. Writing. `writing.rows.write_rows` carries out the plan.
@@ -115,6 +118,7 @@ class Staged:
     future_references: list[Reference] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
     is_unwanted: bool = False
+    is_unlocked: bool = False
     loosened: list[str] = field(default_factory=list)
     fit: Fit = field(default_factory=Fit)
     changed: list[str] = field(default_factory=list)
@@ -151,19 +155,31 @@ class Staged:
     early_conflicts: dict[str, list[int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Name the temporary tables."""
-        self.old = f"pg_temp.pgbr_old_{self.index}"
-        self.new = f"pg_temp.pgbr_new_{self.index}"
-        self.plan = f"pg_temp.pgbr_plan_{self.index}"
-        self.interleaved = f"pg_temp.pgbr_interleaved_{self.index}"
-        self.commits = f"pg_temp.pgbr_commits_{self.index}"
-        self.ends = f"pg_temp.pgbr_ends_{self.index}"
-        self.groups = f"pg_temp.pgbr_groups_{self.index}"
-        self.remaining = f"pg_temp.pgbr_remaining_{self.index}"
-        self.unselected = f"pg_temp.pgbr_unselected_{self.index}"
-        self.displaced = f"pg_temp.pgbr_displaced_{self.index}"
-        self.doubled = f"pg_temp.pgbr_doubled_{self.index}"
         self.written = f"pg_temp.pgbr_written_{self.index}"
+
+    def join(self, pool: Pool) -> None:
+        """Keep the rows in a pool's temporary tables. Call this before anything is loaded."""
+        self.old = Rows(pool, "old", self.index)
+        self.new = Rows(pool, "new", self.index)
+        self.plan = Rows(pool, "plan", self.index)
+        self.interleaved = Rows(pool, "interleaved", self.index)
+        self.commits = Rows(pool, "commits", self.index)
+        self.ends = Rows(pool, "ends", self.index)
+        self.groups = Rows(pool, "groups", self.index)
+        self.remaining = Rows(pool, "remaining", self.index)
+        self.unselected = Rows(pool, "unselected", self.index)
+        self.displaced = Rows(pool, "displaced", self.index)
+        self.doubled = Rows(pool, "doubled", self.index)
+
+    @property
+    def definitions(self) -> dict[str, str]:
+        """The definitions that the columns have in the temporary tables, by name."""
+        return {column.name: column_definition(self, column) for column in self.columns}
+
+    def scratch(self, kind: str) -> str:
+        """Return the name of a table for `pools.refill`, which tables with equal columns use in turn."""
+        shape = repr((self.names, self.definitions)).encode()
+        return f"pg_temp.pgbr_{kind}_{hashlib.sha256(shape).hexdigest()[:16]}"
 
     @property
     def is_set(self) -> bool:
@@ -260,9 +276,9 @@ class Staged:
     def planned(self, *actions: str) -> str:
         """Return a subquery for the plan's rows that have one of these actions, and no conflict."""
         listed = ", ".join(map(sql.quote, actions))
-        return f"(SELECT * FROM {self.plan} WHERE pgbr_conflict IS NULL AND pgbr_action IN ({listed}))"
+        return self.plan.where(f"pgbr_conflict IS NULL AND pgbr_action IN ({listed})")
 
-    def with_commits(self, rows: str) -> str:
+    def with_commits(self, rows: Rows | str) -> str:
         """Return a subquery that adds `pgbr_commit` to numbered rows. Outside a set, all have the same."""
         if not self.is_set:
             return f"(SELECT r.*, 0::bigint AS pgbr_commit FROM {rows} r)"
@@ -293,22 +309,24 @@ def describe_changes(session: Session, staged: Staged) -> None:
     """Set the fields of `staged` that depend on its rows, and drop the updates that change nothing."""
     analyze(session, staged)
     columns = {column.name: column for column in staged.columns}
-    is_same = [same_value("o", "n", columns[name]) for name in staged.names]
-    is_update = "o.pgbr_n IS NOT NULL"
-    differences = ", ".join(f"bool_or({is_update} AND NOT {condition})" for condition in is_same)
-    # One query answers everything, because joining many rows is slow.
-    ((has_deletes, has_replacements, has_idle_updates, differs),) = session.execute(f"""
-        SELECT bool_or(o.pgbr_n IS NULL), bool_or(n.pgbr_replaces),
-            bool_or({" AND ".join([is_update, *is_same])}), ARRAY[{differences}]::bool[]
-        FROM {staged.new} n LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n""")
-    staged.changed = [name for name, differ in zip(staged.names, differs, strict=True) if differ]
-    staged.has_inserts = has_rows(session, staged.plan)
+    differences = ", ".join(f"NOT {same_value('o', 'n', columns[name])}" for name in staged.names)
+    differs = ", ".join(f"bool_or(differs[{place}])" for place, _ in enumerate(staged.names, 1))
+    # One query answers everything, because joining many rows is slow. OFFSET keeps the columns of both forms
+    # from the aggregate, for which they may be too many.
+    ((has_inserts, has_deletes, has_replacements, has_idle_updates, differing),) = session.execute(f"""
+        SELECT EXISTS (SELECT FROM {staged.plan}), bool_or(differs IS NULL), bool_or(pgbr_replaces),
+            bool_or(false = ALL (differs)), ARRAY[{differs}]::bool[]
+        FROM (
+            SELECT n.pgbr_replaces, CASE WHEN o.pgbr_n IS NOT NULL THEN ARRAY[{differences}]::bool[] END
+            FROM {staged.new} n LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n OFFSET 0
+        ) AS compared (pgbr_replaces, differs)""")
+    staged.changed = [name for name, differ in zip(staged.names, differing, strict=True) if differ]
+    staged.has_inserts = has_inserts
     staged.has_deletes = bool(has_deletes)
     staged.has_replacements = bool(has_replacements)
     if has_idle_updates:
-        session.execute(f"""
-            DELETE FROM {staged.new} n USING {staged.old} o
-            WHERE o.pgbr_n = n.pgbr_n AND {same_text("o", "n", staged.changed)}""")
+        idle = f"SELECT pgbr_n FROM {staged.pairs} WHERE {same_text('o', 'n', staged.changed)}"
+        session.execute(staged.new.delete(idle))
         analyze(session, staged)
 
 
@@ -334,9 +352,10 @@ def number_list(numbers: Iterable[int]) -> str:
     return f"SELECT unnest('{{{listed}}}'::bigint[])"
 
 
-def has_rows(session: Session, rows: str) -> bool:
+def has_rows(session: Session, rows: Rows | str) -> bool:
     return session.execute(f"SELECT EXISTS (SELECT FROM {rows})").fetchone() == (True,)
 
 
 def analyze(session: Session, staged: Staged) -> None:
-    session.execute(f"ANALYZE {staged.old}, {staged.new}, {staged.plan}, {staged.interleaved}")
+    tables = (staged.old, staged.new, staged.plan, staged.interleaved)
+    session.execute(f"ANALYZE {', '.join(rows.table for rows in tables)}")

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from psycopg import sql
 
+from jobs.repair.engine.tables.partitions import MEMBERS, rows_by_table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.target.tables import foreign_keys, queries
-from jobs.target.tables.batches import fetch_each
 from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -28,7 +28,9 @@ SCOPE = "COALESCE(pg_get_partition_constraintdef({}), 'true')"
 ROOT = "COALESCE(pg_partition_root({0}), {0})::oid"
 ENFORCED = "to_jsonb(k) ->> 'conenforced' IS DISTINCT FROM 'false'"  # a column of PostgreSQL 18
 # Whether a column of the table c is named after the table t, as issue_id or "issueId", without a foreign key.
+# The first equality follows from the second. It can be hashed, so that not every pair of tables is compared.
 REFERS_BY_NAME = """attname ~ '(_id|Id)$'
+AND rtrim(lower(regexp_replace(attname, '(_id|Id)$', '')), 's') = rtrim(lower(t.relname), 's')
 AND lower(regexp_replace(attname, '(_id|Id)$', '')) IN (lower(t.relname), rtrim(lower(t.relname), 's'))
 AND NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = c.oid AND attnum = ANY (conkey))
 """
@@ -54,7 +56,7 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE
     t.typcategory = 'S'
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
+WHERE a.attrelid = root AND member = root AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
 """
 PARTITIONING_COLUMNS = """
 SELECT attname::text FROM pg_partition_tree(%s::oid) JOIN pg_partitioned_table ON partrelid = relid
@@ -71,11 +73,11 @@ INDEXES = f"""
 SELECT ic.relname::text, {SOURCE.format("c")}, p.expressions, p.operators, p.collations,
     COALESCE(pg_get_expr(i.indpred, i.indrelid), 'true') || ' AND ' || {SCOPE.format("c.oid")},
     NOT i.indimmediate, to_jsonb(i) ->> 'indnullsnotdistinct' IS NOT DISTINCT FROM 'true',
-    CASE WHEN c.oid = %(oid)s AND i.indisvalid AND i.indpred IS NULL AND NOT i.indisexclusion AND p.not_null
+    CASE WHEN c.oid = root AND i.indisvalid AND i.indpred IS NULL AND NOT i.indisexclusion AND p.not_null
         THEN p.names ELSE '{{}}' END,
     CASE WHEN i.indisexclusion THEN substring(pg_get_indexdef(ic.oid) FROM '.* (USING .*)') ELSE '' END
 FROM pg_index i JOIN pg_class ic ON ic.oid = i.indexrelid JOIN pg_class c ON c.oid = i.indrelid
-LEFT JOIN pg_constraint k ON k.conindid = i.indexrelid AND k.contype <> 'f', LATERAL (
+LEFT JOIN pg_constraint k ON (k.conrelid, k.conindid) = (member, i.indexrelid) AND k.contype <> 'f', LATERAL (
     SELECT array_agg(pg_get_indexdef(i.indexrelid, n, false) ORDER BY n) AS expressions,
         array_agg(format('OPERATOR(%%s.%%s)', o.oprnamespace::regnamespace, o.oprname) ORDER BY n)
             AS operators,
@@ -86,7 +88,7 @@ LEFT JOIN pg_constraint k ON k.conindid = i.indexrelid AND k.contype <> 'f', LAT
         = (oc.opcfamily, oc.opcintype, oc.opcintype, 3)
     JOIN pg_operator o ON o.oid = COALESCE(k.conexclop[n], m.amopopr)
     LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = i.indkey[n - 1]) AS p
-WHERE (c.oid = %(oid)s OR pg_partition_root(c.oid) = %(oid)s::oid AND NOT ic.relispartition)
+WHERE i.indrelid = member AND (member = root OR NOT ic.relispartition)
 AND (i.indisunique OR i.indisexclusion) AND i.indisready
 ORDER BY NOT i.indisprimary, ic.relname
 """
@@ -95,10 +97,10 @@ CHECKS = f"""
 SELECT k.conname::text, pg_get_expr(k.conbin, k.conrelid), {SCOPE.format("k.conrelid")},
     {foreign_keys.COLUMNS.format("conkey", "conrelid")}
 FROM pg_constraint k WHERE k.contype = 'c' AND 0 < ALL (k.conkey) AND {ENFORCED}
-AND (k.conrelid = %(oid)s OR pg_partition_root(k.conrelid) = %(oid)s::oid AND k.coninhcount = 0)
+AND k.conrelid = member AND (member = root OR k.coninhcount = 0)
 UNION ALL
 SELECT attname || ' NOT NULL', format('num_nulls(%%I) = 0', attname), 'true', ARRAY[attname::text]
-FROM pg_attribute WHERE attrelid = %(oid)s AND attnum > 0 AND attnotnull
+FROM pg_attribute WHERE attrelid = root AND member = root AND attnum > 0 AND attnotnull
 UNION ALL
 SELECT d.name, format('(SELECT %%s FROM (SELECT %%I AS value) AS domain)', d.expression, attname), 'true',
     ARRAY[attname::text]
@@ -107,9 +109,10 @@ FROM pg_attribute a, LATERAL ({TYPE_CHAIN}
     WHERE contype = 'c'
     UNION ALL SELECT typname || ' NOT NULL', 'num_nulls(value) = 0' FROM chain JOIN pg_type USING (oid)
     WHERE typnotnull) AS d (name, expression)
-WHERE attrelid = %(oid)s AND attnum > 0 AND NOT attisdropped
+WHERE attrelid = root AND member = root AND attnum > 0 AND NOT attisdropped
 AND (SELECT typtype FROM pg_type WHERE oid = a.atttypid) = 'd'
 """
+# A foreign key depends on the columns at both its ends, and only pg_depend has an index for the parent's.
 FOREIGN_KEYS = f"""
 SELECT k.conname::text, {foreign_keys.OPERATORS.format("conpfeqop")},
     ARRAY(SELECT {COLLATE.format("a.attcollation")} FROM unnest(k.confkey) WITH ORDINALITY AS u(number, place)
@@ -122,16 +125,20 @@ SELECT k.conname::text, {foreign_keys.OPERATORS.format("conpfeqop")},
     to_jsonb(k) ->> 'conperiod' IS NOT DISTINCT FROM 'true'
 FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid JOIN pg_class p ON p.oid = k.confrelid
 WHERE k.contype = 'f' AND k.conparentid = 0 AND {ENFORCED}
-AND ARRAY[{ROOT.format("c.oid")}, {ROOT.format("p.oid")}] && %s::oid[] ORDER BY k.oid
+AND k.oid = ANY (ARRAY(SELECT objid FROM {MEMBERS}, LATERAL (
+    SELECT objid FROM pg_depend WHERE (refclassid, refobjid) = ('pg_class'::regclass, member)
+    AND classid = 'pg_constraint'::regclass OFFSET 0) AS dependents
+    WHERE {ROOT.format("root")} = root))
+ORDER BY k.oid
 """
 END = f"""
 SELECT {ROOT.format("p.oid")}::bigint, p.oid::regclass::text, {SOURCE.format("p")}, {SCOPE.format("p.oid")}
 FROM pg_class p WHERE p.oid = %s::regclass
 """
 NO_ACTION, CASCADE = "a", "c"  # as in pg_constraint.confupdtype
-RESTRICTED = """
-SELECT oid::bigint FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)
-AND COALESCE(pg_partition_root(oid), oid) = ANY (%s::oid[])
+RESTRICTED = f"""
+SELECT oid::bigint, {ROOT.format("oid")}::bigint FROM pg_class
+WHERE relforcerowsecurity AND row_security_active(oid)
 """
 
 
@@ -277,10 +284,20 @@ class Description:
 
 
 def describe(session: Session, table: Table) -> Description:
-    columns = [LiveColumn(*row) for row in session.execute(COLUMNS, [table.oid])]
-    keys = [index for index in unique_indexes(session, table) if index.key]
-    other_keys = [index.key[0] for index in keys[1:] if len(index.key) == 1]
-    return Description(table, columns, keys[0] if keys else None, other_keys)
+    return describe_all(session, [table])[table.oid]
+
+
+def describe_all(session: Session, tables: Sequence[Table]) -> dict[int, Description]:
+    """Return the descriptions of tables by their OIDs."""
+    columns = rows_by_table(session, COLUMNS, [table.oid for table in tables])
+    indexes = _unique_indexes(session, tables)
+    described = {}
+    for table in tables:
+        keys = [index for index in indexes[table.oid] if index.key]
+        other_keys = [index.key[0] for index in keys[1:] if len(index.key) == 1]
+        own_columns = [LiveColumn(*row) for row in columns[table.oid]]
+        described[table.oid] = Description(table, own_columns, keys[0] if keys else None, other_keys)
+    return described
 
 
 def key_without_partitioning(session: Session, live: Description) -> list[str]:
@@ -304,17 +321,23 @@ def stored_defaults(session: Session, oids: list[int], name: str) -> tuple[list[
 
 
 def unique_indexes(session: Session, table: Table) -> list[UniqueIndex]:
-    return [UniqueIndex(*row) for row in session.execute(INDEXES, {"oid": table.oid})]
+    return _unique_indexes(session, [table])[table.oid]
+
+
+def _unique_indexes(session: Session, tables: Sequence[Table]) -> dict[int, list[UniqueIndex]]:
+    found = {}
+    for oid, rows in rows_by_table(session, INDEXES, [table.oid for table in tables]).items():
+        found[oid] = [UniqueIndex(*row) for row in rows]
+    return found
 
 
 def constraints(session: Session, tables: Sequence[Table]) -> list[tuple[list[Check], list[UniqueIndex]]]:
     """Return the checks and the unique indexes of each table."""
-    oids = [{"oid": table.oid} for table in tables]
-    check_rows = fetch_each(session, CHECKS, oids)
-    index_rows = fetch_each(session, INDEXES, oids)
+    checks = rows_by_table(session, CHECKS, [table.oid for table in tables])
+    indexes = _unique_indexes(session, tables)
     found = []
-    for checks, indexes in zip(check_rows, index_rows, strict=True):
-        found.append(([Check(*row) for row in checks], [UniqueIndex(*row) for row in indexes]))
+    for table in tables:
+        found.append(([Check(*row) for row in checks[table.oid]], indexes[table.oid]))
     return found
 
 
@@ -332,15 +355,19 @@ def end_at(session: Session, table: str, columns: list[str]) -> End:
 
 def restricted_tables(session: Session, tables: Sequence[Table]) -> list[Table]:
     """Return the tables that force row security on the role, among these and their foreign keys' ends."""
-    oids = [table.oid for table in tables]
+    restricted = session.execute(RESTRICTED).fetchall()
+    if not restricted:
+        return []
+    roots = {table.oid for table in tables}
     for key in references(session, tables):
-        oids += [key.child.root, key.parent.root]
-    return queries.tables_by_oid(session, [oid for (oid,) in session.execute(RESTRICTED, [oids])])
+        roots.update((key.child.root, key.parent.root))
+    return queries.tables_by_oid(session, [oid for oid, root in restricted if root in roots])
 
 
 def seeing_all_rows(session: Session, tables: Sequence[Table]) -> AbstractContextManager[None]:
     """Return a context in which the row security of `restricted_tables` hides no rows from their owner."""
-    return suspended(session, restricted_tables(session, tables), FORCED_ROW_SECURITY)
+    restricted = restricted_tables(session, tables)
+    return suspended(session, restricted, FORCED_ROW_SECURITY) if restricted else nullcontext()
 
 
 def quoted(key: tuple[str, str]) -> str:

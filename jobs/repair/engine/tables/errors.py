@@ -22,6 +22,10 @@ ROLE_ADVICE = (
     "Add the database to pgbr again with such a role's credentials, and select that with `--into`. If the "
     "present role is a member of one, `--role` is enough."
 )
+MORE_LOCKS = (
+    "Raise max_locks_per_transaction {} and restart the server, or repair fewer tables at a time with "
+    "`--table`."
+)
 
 
 class NameNotFound(JobFailed):
@@ -59,10 +63,13 @@ def without_values(doing: str = "") -> Iterator[None]:
         error = raised if isinstance(raised, psycopg.Error) else raised.__cause__
         reason = error_without_values(error) if isinstance(error, psycopg.Error) else "a statement failed"
         message = f"{doing} failed: {reason}." if doing else f"The server reported: {reason}."
+        hint = error.diag.message_hint if isinstance(error, psycopg.Error) else None
         if isinstance(error, LOCK_ERRORS):
             raise LockTimeout(f"{message} Another session holds a lock that is needed.") from None
         if isinstance(error, NAME_ERRORS) and error.diag.context:
             raise NameNotFound(message, reason, error.diag.context) from None
         if isinstance(error, errors.InsufficientPrivilege):
             message += f" The repair needs a role with that privilege. {ROLE_ADVICE}"
+        if "max_locks_per_transaction" in (hint or ""):
+            message += f" Its lock table is full. {MORE_LOCKS.format('to twice its value')}"
         raise JobFailed(message) from None

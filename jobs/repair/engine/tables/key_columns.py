@@ -11,12 +11,12 @@ from jobs.repair.engine.tables.catalog import (
     Description,
     End,
     Reference,
-    describe,
+    describe_all,
     seeing_all_rows,
 )
 from jobs.repair.engine.tables.column_types import is_number
+from jobs.repair.engine.tables.partitions import MEMBERS
 from jobs.target.tables import queries
-from jobs.target.tables.batches import fetch_each
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -28,9 +28,9 @@ from pgbr.util.text import quote_identifier
 NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
 MAX_ROWS_READ = 10_000  # to judge a column, while writers may be waiting
 PERIOD = "^20[0-9]{2}([-/][0-9]+){0,2}$"  # as in 2026, 2026/27 or 2026-01-31
-# The sequences (s) that the columns (a) of some tables and their partitions own, or use in defaults (d).
+# The sequences (s) that columns (a) own, or use in defaults (d).
 # PostgreSQL records no dependency for a name in a text, as in nextval('s'::text).
-COLUMN_SEQUENCES = """
+SEQUENCES = """
 FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
 LATERAL (
     SELECT objid FROM pg_depend WHERE (classid, refclassid, refobjid, refobjsubid)
@@ -46,19 +46,22 @@ LATERAL (
         AND named.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = a.attrelid)
 ) AS used (oid) JOIN pg_class s USING (oid) JOIN pg_namespace n ON n.oid = s.relnamespace
 JOIN pg_sequence q ON q.seqrelid = s.oid
-WHERE a.attrelid IN (
-    SELECT COALESCE(relid, root) FROM unnest(%s::oid[]) AS root LEFT JOIN pg_partition_tree(root) ON true)
-AND a.attnum > 0
+WHERE a.attnum > 0
 """
+COLUMN_SEQUENCES = f"{SEQUENCES} AND a.attrelid = ANY (ARRAY(SELECT member FROM {MEMBERS}))"
 # Without a default, a trigger may change the sequence's numbers.
 IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
     AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(]([^()]*|[(]''[^()]*[)]::regclass)[)]$',
         a.attidentity <> ''))"""
 COLUMNS = f"""
-SELECT n.nspname::text, s.relname::text, a.attname::text, bool_or({IS_PLAIN}),
-    COALESCE(max(pg_get_expr(d.adbin, d.adrelid)), ''), s.oid::bigint, s.relfilenode::bigint, seqincrement,
-    seqcache, seqmax, s.relpersistence = 'p'
-{COLUMN_SEQUENCES} GROUP BY 1, 2, 3, 6, 7, 8, 9, 10, 11 ORDER BY 6
+SELECT root::bigint, schema, sequence, name, bool_or(is_plain), COALESCE(max(expression), ''), oid::bigint,
+    relfilenode::bigint, seqincrement, seqcache, seqmax, is_logged
+FROM {MEMBERS}, LATERAL (
+    SELECT n.nspname::text AS schema, s.relname::text AS sequence, a.attname::text AS name,
+        {IS_PLAIN} AS is_plain, pg_get_expr(d.adbin, d.adrelid) AS expression, s.oid, s.relfilenode, q.*,
+        s.relpersistence = 'p' AS is_logged
+    {SEQUENCES} AND a.attrelid = member OFFSET 0) AS used
+GROUP BY 1, 2, 3, 4, 7, 8, 9, 10, 11, 12 ORDER BY 7
 """
 BY_NAME = f"""
 SELECT c.oid::bigint, attname::text, t.oid::bigint FROM pg_class c JOIN pg_class t USING (relnamespace)
@@ -117,16 +120,20 @@ def sequence_columns(session: Session, table_oid: int) -> list[SequenceColumn]:
 
 
 def sequence_columns_by_table(session: Session, oids: Sequence[int]) -> dict[int, list[SequenceColumn]]:
-    found = fetch_each(session, COLUMNS, [[[oid]] for oid in oids])
-    columns = {}
-    for oid, rows in zip(oids, found, strict=True):
-        columns[oid] = [SequenceColumn((schema, name), *rest) for schema, name, *rest in rows]
+    columns: dict[int, list[SequenceColumn]] = {oid: [] for oid in oids}
+    for oid, schema, name, *rest in session.execute(COLUMNS, [list(columns)]):
+        columns[oid].append(SequenceColumn((schema, name), *rest))
     return columns
 
 
 def numbered_key(session: Session, live: Description) -> SequenceColumn | None:
     """Return the column of a table's key that an ascending sequence fills, if any."""
-    for column in sequence_columns(session, live.table.oid):
+    return numbered_among(live, sequence_columns(session, live.table.oid))
+
+
+def numbered_among(live: Description, columns: Sequence[SequenceColumn]) -> SequenceColumn | None:
+    """Return a table's `numbered_key`, given its `sequence_columns`."""
+    for column in columns:
         if column.name in live.key and column.increment > 0:
             return column
     return None
@@ -139,17 +146,20 @@ def named_parents(session: Session, children: list[int]) -> list[int]:
 
 def named_references(session: Session, children: list[int], parents: Sequence[int] = ()) -> list[Reference]:
     """Return the foreign keys that columns such as user_id would have, from or to the given tables."""
+    rows = session.execute(NAMED_REFERENCES, [children, list(parents)]).fetchall()
+    if not rows:
+        return []
+    oids = {child for child, _, _ in rows} | {parent for _, _, parent in rows}
+    described = describe_all(session, queries.tables_by_oid(session, oids))
+    sequences = sequence_columns_by_table(session, list(described))
     found = []
-    for child_oid, name, parent_oid in session.execute(
-        NAMED_REFERENCES, [children, list(parents)]
-    ).fetchall():
-        tables = {table.oid: table for table in queries.tables_by_oid(session, [child_oid, parent_oid])}
-        parent = describe(session, tables[parent_oid])
-        numbered = numbered_key(session, parent)
+    for child_oid, name, parent_oid in rows:
+        child = described[child_oid]
+        parent = described[parent_oid]
+        numbered = numbered_among(parent, sequences[parent_oid])
         key = [numbered.name] if numbered else parent.key
         numbers = [column.name for column in parent.columns if is_number(column.base_type)]
         if len(key) == 1 and key[0] in numbers:
-            child = Description(tables[child_oid], [], None)
             found.append(Reference(name, ["="], [""], _end(child, [name]), _end(parent, key), ["="]))
     return found
 

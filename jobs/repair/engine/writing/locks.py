@@ -42,7 +42,8 @@ def lock_out_writers(
 
     Raise `JobFailed` if pg_repack works on one of the tables, because the lock does not stop it.
     """
-    parents = [key.parent.root for key in references if key.child.root in oids]
+    own = set(oids)
+    parents = [key.parent.root for key in references if key.child.root in own]
     tables = _lockable(session, [*oids, *parents])
     closed = _lockable(session, altered)
     deadline = time.monotonic() + seconds

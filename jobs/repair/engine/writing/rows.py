@@ -2,29 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from itertools import product
 from typing import NamedTuple
 
 from jobs.repair.engine.model.changes import SIDES, ChangedColumn, Part, Side, TableChanges
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.model.table_counts import TableReport
+from jobs.repair.engine.staging.pools import Rows
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.tables.catalog import CASCADE, Reference, column_list, qualified, quoted, same_text
+from jobs.repair.engine.tables.catalog import (
+    CASCADE,
+    LiveColumn,
+    Reference,
+    column_list,
+    quoted,
+    same_text,
+)
 from jobs.repair.engine.tables.column_mapping import rename_columns
+from jobs.repair.engine.writing import row_locks
+from jobs.repair.engine.writing.statements import SAME_ROW, assignments, by_position
+from jobs.repair.engine.writing.unlocked import RowsChanged, Watcher
 from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import foreign_keys, kept_access, queries
 from jobs.target.tables.batches import run_together
 from jobs.target.tables.journal import Journal
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
-
-SAME_ROW = "(t.tableoid, t.ctid) = (p.pgbr_leaf, p.pgbr_tid)"
 
 
 class _Step(NamedTuple):
@@ -52,13 +61,13 @@ def write_rows(
     references: Sequence[Reference],
     report: RepairReport,
     journal: Journal,
-    *,
-    is_locked: bool,
+    watcher: Watcher | None,
 ) -> list[TableChanges]:
     """Make the planned changes that have no conflict, and describe the undo tables that record them.
 
     Foreign keys are checked, and their actions run, only after the whole statement. The order of the tables
     therefore does not matter, and cycles work. Triggers and rules can be suspended only under the lock.
+    Without that, the repair has a `watcher`, and its updates come last, because writers wait for those.
     """
     # Rows that are written while a table is unlogged are not replicated, even by a publication of all tables.
     # Saving the journal then makes the undo tables survive a crash.
@@ -66,32 +75,47 @@ def write_rows(
     writers: list[_Writer] = []
     for index, (staged, counts) in enumerate(zip(tables, report.tables, strict=True)):
         writers.append(_Writer(staged, counts, journal, index))
-    preparations: list[str] = []
-    for writer in writers:
-        preparations += writer.preparations(published)
-    with _fetching_by_position(session, tables):
-        run_together(session, preparations)
+    _create_undo_tables(session, writers, published)
     family = queries.with_partitions(session, [staged.live.table for staged in tables])
     watched = _watched_oids(session, family, references)
     steps: list[_Step] = []
     for writer in writers:
         steps += writer.steps()
-    if steps:
+    updates = []
+    if watcher:
+        updates = [(writer.staged, writer.counts.updated) for writer in writers if writer.counts.updated]
+    if steps or updates:
         # The statistics also count what a foreign key's action has changed.
         planned = sum(table.updated + table.deleted for table in report.tables)
         planned += _count_harmless_cascades(session, tables, references)
         before = _changed_rows(session, watched)
         with (
-            suspended(session, family if is_locked else [], TRIGGERS, RULES),
+            suspended(session, [] if watcher else family, TRIGGERS, RULES),
             _fetching_by_position(session, tables),
         ):
-            counts_match = _run_steps(session, steps)
+            counts_match = not steps or _run_steps(session, steps)
+            if watcher and updates:
+                watcher.holds_rows = True
+                row_locks.update_rows(session, updates)
         changed = _changed_rows(session, watched) - before
         if not counts_match or changed > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
     kept = {writer.staged.live.table: writer.undo_keys + writer.skipped_keys for writer in writers}
     kept_access.share_rows(session, kept)
     return [writer.description() for writer in writers]
+
+
+def _create_undo_tables(session: Session, writers: Sequence[_Writer], published: bool) -> None:
+    """Save the rows that are known already. Raise `RowsChanged` if a live row is no longer as planned."""
+    create = f"CREATE {'UNLOGGED' if published else ''} TABLE"
+    statements = [f"{create} {writer.before} AS {writer.live_rows()}" for writer in writers]
+    for writer in writers:
+        statements += writer.preparations(create)
+    with _fetching_by_position(session, [writer.staged for writer in writers]):
+        results = run_together(session, statements)
+    for writer, saved in zip(writers, results, strict=False):
+        if writer.staged.is_unlocked and saved.rowcount != writer.counts.updated:
+            raise RowsChanged
 
 
 @contextmanager
@@ -149,21 +173,27 @@ def load_undo_rows(
     session: Session,
     journal: Journal,
     tables: Sequence[TableChanges],
+    existing: Collection[RelationKey],
     index: int,
     side: Part,
-    destination: str,
+    rows: Rows,
+    names: Sequence[str],
 ) -> None:
-    """Load one side of the changes that an Undo or Redo takes back. This is a `staged.Loader`."""
+    """Load one side of the changes that an Undo or Redo takes back. This is a `staged.Loader`.
+
+    `existing` are the journal's tables.
+    """
     if side not in SIDES:
         return
     typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in tables[index].columns)
     made = {each: quoted(undo_key(journal, index, each)) for each in SIDES}
-    session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {made[side]}")
+    session.execute(rows.insert(names, f"SELECT pgbr_n{typed} FROM {made[side]}"))
     skipped = undo_key(journal, index, side, skipped=True)
-    if queries.find_tables(session, [skipped]):
+    if skipped in existing:
         last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in made.values())
-        rows = f"SELECT pgbr_n + greatest(0, {last}){typed} FROM {quoted(skipped)}"
-        session.execute(f"INSERT INTO {destination} {rows}")
+        session.execute(
+            rows.insert(names, f"SELECT pgbr_n + greatest(0, {last}){typed} FROM {quoted(skipped)}")
+        )
 
 
 def rename_skipped_columns(session: Session, journal: Journal, staged: Staged) -> None:
@@ -173,14 +203,6 @@ def rename_skipped_columns(session: Session, journal: Journal, staged: Staged) -
     keys = [undo_key(journal, staged.index, side, skipped=True) for side in SIDES]
     for table in queries.find_tables(session, keys):
         rename_columns(session, quoted(table.key), staged.fit.renamed)
-
-
-def drop_undo_rows(session: Session, journal: Journal, count: int) -> None:
-    """Drop the tables of the journal's generation."""
-    statements = []
-    for index, side, skipped in product(range(count), SIDES, (False, True)):
-        statements.append(f"DROP TABLE IF EXISTS {quoted(undo_key(journal, index, side, skipped=skipped))}")
-    run_together(session, statements)
 
 
 def _changed_rows(session: Session, oids: list[int]) -> int:
@@ -209,11 +231,22 @@ class _Writer:
                 self.skipped_keys = [undo_key(later, index, side, skipped=True) for side in SIDES]
         self.kept = [column for column in staged.stored if self.whole_rows or column.name in wanted]
 
-    def preparations(self, published: bool) -> Iterator[str]:
-        """Yield the statements that create the undo tables, and save the rows that are known already."""
-        create = f"CREATE {'UNLOGGED' if published else ''} TABLE"
-        yield f"""{create} {self.before} AS SELECT p.pgbr_n, {self._saved("t")}
-            FROM {self._by_position("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
+    def live_rows(self) -> str:
+        """Return a query for the rows to update or delete, as they are before that."""
+        staged = self.staged
+        planned = staged.planned("update", "delete")
+        if not staged.is_unlocked:
+            rows = f"{by_position(planned)} JOIN {staged.live.source} t ON {SAME_ROW}"
+            return f"SELECT p.pgbr_n, {self._saved('t')} FROM {rows}"
+        # Others may still write the remaining columns, which must be equal in both undo tables.
+        names = [column.name for column in self.kept if column.name not in staged.changed]
+        columns = [self._value("p" if column.name in names else "t", column) for column in self.kept]
+        rows = by_position(planned, dict.fromkeys(["pgbr_found", *staged.live.key, *names]))
+        return f"""SELECT p.pgbr_n, {", ".join(columns)} FROM {rows} JOIN {staged.live.source} t
+            ON {staged.live.same_key("t", "p")} AND {row_locks.is_as_found(staged)}"""
+
+    def preparations(self, create: str) -> Iterator[str]:
+        """Yield the statements that create the other undo tables, each starting with `create`."""
         updates = self.staged.planned("update")
         yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {updates} p"
         if self.skipped_keys:
@@ -231,15 +264,13 @@ class _Writer:
         prefix = f"step_{staged.index}"
         ready = "true"  # Reading the result of an earlier step makes the server finish that first.
         if counts.deleted:
-            statement = f"DELETE FROM {live.source} t USING {self._by_position('delete')} WHERE {SAME_ROW}"
+            statement = f"DELETE FROM {live.source} t USING {by_position(staged.planned('delete'))}"
+            statement += f" WHERE {SAME_ROW}"
             yield _Step(f"{prefix}_d", f"{statement} RETURNING 1", counts.deleted)
             ready += f" AND (SELECT count(*) FROM {prefix}_d) > 0"
-        if counts.updated:
-            names = [
-                one.name for one in staged.stored if one.name in staged.changed and not one.always_identity
-            ]
-            values = f"({column_list(names)}) = ROW({', '.join(qualified('p', names))})"
-            statement = f"UPDATE {live.source} t SET {values} FROM {self._by_position('update', names=names)}"
+        if counts.updated and not staged.is_unlocked:
+            rows = by_position(staged.planned("update"), staged.changed)
+            statement = f"UPDATE {live.source} t SET {assignments(staged)} FROM {rows}"
             statement += f" WHERE {SAME_ROW} AND {ready}"
             yield _Step(f"{prefix}_u", f"{statement} RETURNING 1", counts.updated)
             ready += f" AND (SELECT count(*) FROM {prefix}_u) > 0"
@@ -266,13 +297,10 @@ class _Writer:
         oid = 0 if self.is_recreated else table.oid
         return TableChanges(table.key, columns, self.whole_rows, oid, dropped=self.staged.missing)
 
-    def _by_position(self, *actions: str, names: Sequence[str] = ()) -> str:
-        """Return the planned rows p in the order of their live pages, with only the columns `names`."""
-        columns = column_list(["pgbr_n", "pgbr_leaf", "pgbr_tid", *names])
-        return f"(SELECT {columns} FROM {self.staged.planned(*actions)} p ORDER BY pgbr_tid) p"
-
     def _saved(self, alias: str) -> str:
-        """Return the columns of an undo table. Other types become text, so that they can still be dropped."""
-        return ", ".join(
-            f"{alias}.{quote_identifier(one.name)}{'' if one.built_in else '::text'}" for one in self.kept
-        )
+        """Return the columns of an undo table."""
+        return ", ".join(self._value(alias, column) for column in self.kept)
+
+    def _value(self, alias: str, column: LiveColumn) -> str:
+        """Types that are not built in become text, so that they can still be dropped."""
+        return f"{alias}.{quote_identifier(column.name)}{'' if column.built_in else '::text'}"

@@ -36,7 +36,7 @@ def read_sequences(live: Session, tables: list[int]) -> list[LiveSequence]:
     found = []
     for schema, name, oid, filenode, increment in live.execute(SEQUENCES, [with_parents(live, tables)]):
         key = schema, name
-        found.append(LiveSequence(key, oid, filenode, increment, last_issued(live, key)))
+        found.append(LiveSequence(key, oid, filenode, increment, last_issued(live, [key]).get(key)))
     return found
 
 
