@@ -22,7 +22,6 @@ from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.tables import ORDINARY, PARTITIONED, REWRITE_NAME, UNKNOWN, UNLOGGED
 from pgbr.postgres.wal.transactions import SchemaChange
 
-MAX_LISTED = 200  # tables, and dropped columns, of one transaction
 IS_METADATA_DATABASE = "SELECT oid FROM pg_database WHERE datname = current_database() AND oid = %(oid)s"
 
 
@@ -105,18 +104,16 @@ class Namer:
             schema, table = self.name_of(oid) if oid > 0 else ("", f"unknown table in file {-oid}")
             counts = rows["inserted"], rows["updated"], rows["deleted"]
             tables.append(TableCounts(schema, table, *counts, not by_pgbr and is_most(oid, rows)))
-        kept = set(sorted(tables, key=lambda each: (each.most, each.rows))[-MAX_LISTED:])
-        columns = self.dropped_columns(changes)
         return Transaction(
             TransactionId(timeline, changes.lsn, changes.xids[0]),
             changes.time,
             self.database_oid,
             self.database_name,
-            tuple(each for each in tables if each in kept),
-            tuple(columns[:MAX_LISTED]),
-            changes.is_exact and max(len(tables), len(columns)) <= MAX_LISTED,
+            tuple(tables),
+            tuple(self.dropped_columns(changes)),
+            changes.is_exact,
             by_pgbr,
-            tuple(self.rewritten_tables(changes)[:MAX_LISTED]),
+            tuple(self.rewritten_tables(changes)),
         )
 
     def _is_by_pgbr(self, changes: RowChanges) -> bool:

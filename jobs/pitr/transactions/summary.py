@@ -14,6 +14,7 @@ from pgbr.util.text import format_names, join_names, pluralize
 
 PUBLIC_ID = re.compile(r"(\d{1,9})-([0-9A-F]{1,15})-(\d{1,10})", re.ASCII | re.IGNORECASE)
 VERBS = {"deleted": "from", "updated": "in", "inserted": "into"}
+MAX_STORED_TABLES = 2000  # with counts, of one transaction
 NAMED_TABLES = 3  # for each verb of a summary
 REWRITE_REMEDY = "If a column's new type lost data, change the type back, then repair the column"
 DEFINITIONS_STAY = "A revert takes back only drops and changes to rows. Other definitions stay as they are."
@@ -119,15 +120,17 @@ class Transaction:
         )
 
     def to_row(self, server: PitrServer) -> LargeTransaction:
+        kept = set(sorted(self.tables, key=lambda each: (each.most, each.rows))[-MAX_STORED_TABLES:])
+        tables = [each for each in self.tables if each in kept]
         return LargeTransaction(
             server=server,
             **asdict(self.id),
             time=self.time,
             database_oid=self.database_oid,
             database_name=self.database_name,
-            tables=[asdict(each) for each in (*self.tables, *self.rewritten)],
+            tables=[asdict(each) for each in (*tables, *self.rewritten)],
             dropped_columns=[asdict(each) for each in self.dropped_columns],
-            is_exact=self.is_exact,
+            is_exact=self.is_exact and len(tables) == len(self.tables),
             by_pgbr=self.by_pgbr,
             rows=self.rows,
             lost_rows=sum(each.updated + each.deleted for each in self.tables),

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from jobs.pitr.points import recovery_points
-from jobs.pitr.transactions import Transaction, finder, naming
+from jobs.pitr.transactions import Transaction, finder, naming, summary
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.wal import catalog, row_counts
 from tests.jobs.pitr import sources, stored
@@ -216,7 +216,7 @@ def test_transaction_that_began_before_the_wal_that_was_read_is_not_exact(watche
 
 def test_transaction_with_more_savepoints_or_tables_than_are_followed_is_not_exact(watched, monkeypatch):
     monkeypatch.setattr(row_counts, "MAX_OPEN", 2)
-    monkeypatch.setattr(naming, "MAX_LISTED", 1)
+    monkeypatch.setattr(summary, "MAX_STORED_TABLES", 1)
     deletes = [f"SAVEPOINT a; DELETE FROM orders WHERE id <= {last}" for last in (100, 200, 300)]
     assert watched.summaries("BEGIN", *deletes, "COMMIT") == ["deleted at least 200 rows from orders"]
     both = "CREATE TABLE other AS SELECT 1; UPDATE orders SET note = 'x' WHERE id > 900"

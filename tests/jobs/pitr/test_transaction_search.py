@@ -14,7 +14,7 @@ from jobs.catalog.storages import default_storage, store_for
 from jobs.errors import NotFound
 from jobs.models import CatalogNames, LargeTransaction, PitrServer, WalFile
 from jobs.pitr.streaming import monitor
-from jobs.pitr.transactions import find_transaction, scan, search
+from jobs.pitr.transactions import find_transaction, scan, search, summary
 from jobs.pitr.wal.wal_files import fetch_wal
 from jobs.pitr.windows import plan_recovery
 from jobs.times import parse_time
@@ -205,3 +205,15 @@ def test_list_waits_for_a_dropped_column_whose_time_stops_before_the_drop_and_su
     said = call("list_transactions", name, "--json", "--table", "orders")
     assert (said.objects, "could not read the table names" in said.err) == ([drop, update], True)
     assert not LargeTransaction.objects.exclude(streamed_at=None)  # They cause no notification.
+
+
+def test_transaction_is_found_by_each_of_its_many_tables(source, shop, superuser, call, monkeypatch):
+    monkeypatch.setattr(summary, "MAX_STORED_TABLES", 200)
+    tables = [f"tenant_{number}" for number in range(250)]
+    run(source, ";".join(f"CREATE TABLE {table} (id int)" for table in tables))
+    with streaming(protect(shop, superuser)) as streamer:
+        run(source, ";".join(f"INSERT INTO {table} VALUES (1)" for table in tables))
+        streamer.catch_up()
+    for table in (tables[0], tables[-1]):
+        said = call("list_transactions", "shop", "--table", table, "--json")
+        assert changes(said) == [[(f"public.{name}", 1, 0, 0) for name in tables]]
