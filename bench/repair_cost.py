@@ -2,8 +2,8 @@
 
     python -m bench.repair_cost [--other CHECKOUT] [--parts NAME ...] [--sizes MB ...] [--json FILE]
 
-The checkouts share one instance and this environment's packages, with this checkout's tables. Each
-repair runs once. If one fails, the others still run. bench/README.md describes the parts.
+The checkouts share one instance and this environment's packages, with this checkout's tables. They take
+turns in each round. If a repair fails, the others still run. bench/README.md describes the parts.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 import bench.disk  # noqa: F401
 from bench import repair_cost_cases as cases
@@ -28,16 +29,18 @@ from bench.report import Aim, Section, add_json_option, at_least, at_most, concl
 from bench.termination import exit_on_sigterm
 from tests.workers import CHECKOUT
 
-PARTS = ["distant", "update", "revert", "preview", "dump"]
+PARTS = ["distant", "update", "tenants", "revert", "preview", "dump"]
 LIMITS = {
     cases.SCRATCH: 500,
     cases.SERVER_DISK: 200,
-    cases.RELATIVE_WAIT: 4,
+    cases.OTHER_ROWS_WAIT: 0.1,
+    cases.SAME_ROWS_WAIT: 1.5,
     cases.GROWTH: 500,
     cases.TRIPS: 150,
     cases.UNDO_TRIPS: 150,
 }
-TIME_AIMS = {"revert": 0.2, "dump": 0.5, "update": 1.0}  # at the largest size, relative to the other checkout
+# At the largest size, relative to the other checkout.
+TIME_AIMS = {"revert": 0.2, "dump": 0.5, "update": 1.0, "tenants": 0.2}
 GROWTH_AIM = 2.0  # a one-row revert's time at the largest size, relative to the smallest
 PROGRESS_AIM = 10
 
@@ -70,11 +73,12 @@ class Case:
 class Comparison:
     """The figures so far, which are saved after each repair."""
 
-    def __init__(self, other: Path | None, file: Path | None) -> None:
+    def __init__(self, other: Path | None, rounds: int, file: Path | None) -> None:
         self.oldest = other or CHECKOUT  # Both checkouts can read what this one stores.
         self._other = other
+        self._rounds = rounds
         self._file = file
-        self._facts = {"other": _commit_of(other) if other else ""}
+        self._facts = {"other": _commit_of(other) if other else "", "rounds": str(rounds)}
         self._cases: list[Case] = []
         self._failed: list[str] = []
 
@@ -82,20 +86,24 @@ class Comparison:
         self._facts["server"] = ".".join(map(str, site.source.version))
         case = Case(part, title, {}, {})
         self._cases.append(case)
-        for checkout, figures in ((CHECKOUT, case.ours), (self._other, case.other)):
-            if checkout is None:
-                continue
+        turns = [(CHECKOUT, case.ours)]
+        if self._other:
+            turns.append((self._other, case.other))
+        runs: dict[Path, list[Figures]] = {checkout: [] for checkout, _ in turns}
+        for checkout, medians in turns * self._rounds:
             _log(f"{title}: {checkout}")
             try:
                 with site.turn_of(checkout) as instance:
-                    figures.update(repair(instance))
+                    figures = repair(instance)
             except (SystemExit, Exception) as error:
                 if isinstance(error, SystemExit) and isinstance(error.code, int):  # from SIGTERM
                     raise
                 _log(f"  FAILED with {type(error).__name__}: {error}")
                 self._failed.append(f"{title} ({checkout})")
                 continue
+            runs[checkout].append(figures)
             for what, value in figures.items():
+                medians[what] = median(run[what] for run in runs[checkout])
                 _log(f"  {what}: {value:.2f}")
             if self._file:
                 save("repair_cost", self._sections(), self._aims(), self._file, **self._facts)
@@ -134,6 +142,9 @@ def _aims_at_largest(smallest: Case, largest: Case) -> list[Aim]:
     if largest.part == "revert" and smallest.ours and smallest is not largest:
         ratio = largest.ours[TIME] / smallest.ours[TIME]
         aims.append(at_most(f"{largest.title}: time / smallest size's", ratio, GROWTH_AIM, "x"))
+    if largest.part == "tenants" and smallest.ours:
+        ratio = largest.ours[cases.PREVIEW] / smallest.ours[cases.PREVIEW]
+        aims.append(at_most(f"{largest.title}: preview / that of a tenth", ratio, 10, "x"))
     if largest.part == "dump":
         shown = largest.ours[cases.PROGRESS]
         aims.append(at_least(f"{largest.title}: {cases.PROGRESS}", shown, PROGRESS_AIM))
@@ -152,6 +163,12 @@ def distant_tables(found: Comparison, given: argparse.Namespace) -> None:
 def large_update(found: Comparison, rows: int) -> None:
     with new_site(found.oldest) as site:
         found.measure("update", f"{rows:,} updated rows", site, partial(cases.revert_update, site, rows))
+
+
+def many_tenants(found: Comparison, count: int) -> None:
+    with new_site(found.oldest, cases.CUSTOMERS, cases.TENANTS.format(count=count)) as site:
+        title = f"One updated row in each of {count} schemas"
+        found.measure("tenants", title, site, partial(cases.revert_tenants, site, count))
 
 
 def single_rows(found: Comparison, megabytes: int, given: argparse.Namespace) -> None:
@@ -192,21 +209,26 @@ def main() -> None:
     add = parser.add_argument
     add("--other", type=Path, metavar="CHECKOUT", help="also measure this earlier checkout")
     add("--parts", nargs="+", choices=PARTS, default=PARTS, help="default: all")
+    add("--rounds", type=int, default=1, help="of each repair, for medians (default: %(default)s)")
     add("--sizes", type=int, nargs="+", default=[1000, 10_000], metavar="MB", help="default: 1000 10000")
     add("--wal", type=int, default=2000, metavar="MB", help="at the largest size (default: %(default)s)")
     add("--filler", type=int, default=84, metavar="BYTES", help="per row, up to 1900 (default: pgbench's 84)")
     add("--rows", type=int, default=1_000_000, help="of the UPDATE, at least 1000 (default: %(default)s)")
+    add("--tenants", type=int, default=500, help="schemas, and also a tenth of them (default: %(default)s)")
     add("--tables", type=int, default=20, help="in the distant database (default: %(default)s)")
     add("--table-rows", type=int, default=150, help="in each of those tables (default: %(default)s)")
     add("--delay", type=int, default=30, metavar="MS", help="per round trip (default: %(default)s)")
     add_json_option(parser)
     given = parser.parse_args()
     exit_on_sigterm()
-    found = Comparison(given.other and given.other.resolve(), given.json)
+    found = Comparison(given.other and given.other.resolve(), given.rounds, given.json)
     if "distant" in given.parts:
         distant_tables(found, given)
     if "update" in given.parts:
         large_update(found, given.rows)
+    if "tenants" in given.parts:
+        for count in (given.tenants // 10, given.tenants):
+            many_tenants(found, count)
     if {"revert", "preview", "dump"}.intersection(given.parts):
         for megabytes in sorted(given.sizes):
             single_rows(found, megabytes, given)

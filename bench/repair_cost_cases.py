@@ -12,6 +12,7 @@ from bench.instance import Instance, growth_samples, job_seconds, sampled
 from bench.processes import MB, own_processes, stable_memory, watched
 from bench.repair import CREATE, inserting
 from bench.repair_cost_site import Site
+from tests.workers import CHECKOUT
 
 Figures = dict[str, float]
 
@@ -20,9 +21,12 @@ COMMAND_TIME = "time of the whole command (s)"
 SCRATCH = "scratch space (MB)"
 SERVER_DISK = "growth of the server's disk (MB)"
 PROGRESS = "different percentages shown"
-WAIT = "writers' longest wait (s)"
 BARE = "bare UPDATE (s)"
-RELATIVE_WAIT = "writers' wait / bare UPDATE"
+OTHER_ROWS_WAIT = "longest wait of a writer of other rows / bare UPDATE"
+SAME_ROWS_WAIT = "longest wait of a writer of those rows / bare UPDATE"
+PREVIEW = "preview (s)"
+APPLY = "Apply (s)"
+FAILED = "Apply failed"
 GROWTH = "growth of the worker (MB)"
 TRIPS = "writers' wait (round trips)"
 UNDO_TRIPS = "writers' wait for the Undo (round trips)"
@@ -46,6 +50,11 @@ CREATE TABLE {table} (id bigserial PRIMARY KEY, customer int REFERENCES customer
 INSERT INTO {table} (customer, status, note)
 SELECT n % 100, 'paid', md5(n::text) FROM generate_series(1, {rows}) AS n
 """
+TENANTS = """DO $$ BEGIN FOR tenant IN 1..{count} LOOP EXECUTE format($each$
+    CREATE SCHEMA tenant_%1$s;
+    CREATE TABLE tenant_%1$s.items (id bigserial PRIMARY KEY, customer int REFERENCES customers, status text);
+    INSERT INTO tenant_%1$s.items (customer, status) SELECT generate_series(1, 20), 'paid'
+$each$, tenant); END LOOP; END $$"""
 
 
 def write_wal(site: Site, rows: int, megabytes: int) -> None:
@@ -100,12 +109,32 @@ def revert_update(site: Site, rows: int, instance: Instance) -> Figures:
     transaction, bare = _commit(site, instance, "UPDATE orders SET status = 'lost'")
     pids = own_processes(instance.worker)
     idle = stable_memory(pids).total
-    with _writers(site, ["orders"]) as waits, watched(pids, 0.2) as watch:
+    with _writers(site, ["orders"]) as waits, _editing(site) as edits, watched(pids, 0.2) as watch:
         job, times = _repair(instance, "--transaction", transaction)
     _require_rows(site, ["orders"], expected)
     instance.run("undo", job["id"], "--drop", "--yes")
-    wait = max(waits)
-    return times | {WAIT: wait, BARE: bare, RELATIVE_WAIT: wait / bare, GROWTH: watch.highest.total - idle}
+    relative = {OTHER_ROWS_WAIT: max(waits) / bare, SAME_ROWS_WAIT: max(edits) / bare}
+    return times | {BARE: bare, **relative, GROWTH: watch.highest.total - idle}
+
+
+def revert_tenants(site: Site, count: int, instance: Instance) -> Figures:
+    """Preview and apply the revert of one row in each tenant's schema. Another checkout's Apply may fail."""
+    tables = [f"tenant_{number}.items" for number in range(1, count + 1)]
+    expected = site.checksums(tables)
+    mistake = "; ".join(f"UPDATE {table} SET status = status || '?' WHERE id = 1" for table in tables)
+    transaction, _ = _commit(site, instance, mistake, tables[0])
+    preview = instance.result("repair", "source", "--transaction", transaction, "--preview")
+    try:
+        job = instance.result("repair", "source", "--apply", preview["id"], "--yes")
+    except SystemExit:
+        if instance.checkout == CHECKOUT:
+            raise
+        job = instance.result("job", "list", "--limit", "1")
+    else:
+        _require_rows(site, tables, expected)
+        instance.run("undo", job["id"], "--drop", "--yes")
+    times = {PREVIEW: job_seconds(preview), APPLY: job_seconds(job)}
+    return {TIME: sum(times.values()), **times, FAILED: job["status"] != "completed"}
 
 
 def revert_tables(site: Site, tables: list[str], delay: float, instance: Instance) -> Figures:
@@ -165,3 +194,16 @@ def _writers(site: Site, tables: list[str]) -> Iterator[list[float]]:
         if kept != len(durations):
             raise SystemExit(f"Concurrent writes to {table} were lost.")
         waits.extend(durations)
+
+
+@contextmanager
+def _editing(site: Site) -> Iterator[list[float]]:
+    """Edit the first order during the block, which the repair locks first. The list has the durations."""
+    # The repair reads and writes another column. The parameter, -1, -2 and so on, makes each edit count.
+    edit = "UPDATE orders SET total = total + %s WHERE id = 1"
+    before = site.query("SELECT total FROM orders WHERE id = 1")
+    with inserting(site.source.url("source"), edit, WRITE_PAUSE) as durations:
+        yield durations
+    added = sum(range(1, len(durations) + 1))
+    if site.query(f"UPDATE orders SET total = total + {added} WHERE id = 1 RETURNING total") != before:
+        raise SystemExit("Concurrent edits were lost.")

@@ -132,7 +132,7 @@ class RepairCounts(BaseModel):
 
     tables: list[RepairedTable]
     conflicts: list[RepairConflict]
-    blocked_seconds: float = Field(description="How long writers had to wait.")
+    blocked_seconds: float = Field(description="How long the tables were locked, or 0 if only rows were.")
     groups: list[RepairGroup] = Field([], description="Only a preview has them.")
     counters: list[str] = Field([], description="The numeric columns in conflict, which could be adjusted.")
     parts: list[RepairGroup] = Field([], description="Like `groups`, but with one entry for each column.")

@@ -153,7 +153,7 @@ def _format_repair(
     elif report.blocked_seconds:
         lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
     elif report.has_changes:
-        lines += ["  no table was locked, only the returning rows and their parents"]
+        lines += ["  no table was locked, only the repaired rows and the parents of returning ones"]
     if is_preview:
         lines += _format_risks(view, advice.options)
     if is_preview and report.counters:

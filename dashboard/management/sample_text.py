@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import groupby
 from os.path import commonprefix
@@ -50,15 +51,18 @@ def format_value(value: str | None) -> str:
 
 def _fitted(samples: list[Sample], width: int) -> list[str]:
     """Return a table that fits `width`. Shorten its values first, and then leave out its last columns."""
-    names = _main_columns(samples)
-    while True:
-        for max_chars in range(width, MIN_CHARS - 1, -1):
-            lines = _table(samples, names, max_chars)
-            if max(map(len, lines)) <= width:
-                return lines
-        if len(names) <= 1:
-            return [_cut(line, width) for line in _table(samples, names, MIN_CHARS)]
-        names = names[: min(len(names) - 1, width // (GAP + 1))]
+    names = _main_columns(samples)[: max(1, width // (GAP + 1))]
+
+    def is_too_wide(columns: int, max_chars: int) -> bool:
+        return max(map(len, _table(samples, names[:columns], max_chars))) > width
+
+    counts = range(1, len(names) + 1)
+    fitting = bisect_left(counts, True, key=lambda columns: is_too_wide(columns, MIN_CHARS))
+    if not fitting:
+        return [_cut(line, width) for line in _table(samples, names[:1], MIN_CHARS)]
+    longer = range(MIN_CHARS + 1, width + 1)
+    added = bisect_left(longer, True, key=lambda max_chars: is_too_wide(fitting, max_chars))
+    return _table(samples, names[:fitting], MIN_CHARS + added)
 
 
 def _all_columns(samples: list[Sample]) -> list[str]:

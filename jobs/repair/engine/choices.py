@@ -18,6 +18,7 @@ from jobs.repair.engine.planning.combining import combine_changes
 from jobs.repair.engine.planning.leaving_out import LeftOut
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.planning.selecting import keep_nothing
+from jobs.repair.engine.staging import wide_tables
 from jobs.repair.engine.staging.fit import Hints, hints_by_table
 from jobs.repair.engine.staging.fit_check import require_fit
 from jobs.repair.engine.staging.loading import Source, file_loader, stage
@@ -175,6 +176,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     is_narrowed = bool(policy.selector or policy.groups or policy.leave_out)
     sources = []
     roles = []
+    spare = {}
     for index, table in enumerate(changes.tables):
         if table not in named:
             chosen.left_out.append(qualified_name(table.key))
@@ -184,9 +186,10 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             may_hide_rows=bool(policy.adjust_columns) and is_narrowed and table not in kept,
         )
         if role.is_selected or (any(role) and _has_references(session, table)):
-            sources.append(Source(index, table, hints[index]))
+            spare[index] = wide_tables.spare_places(session, changes, index)
+            sources.append(Source(index, wide_tables.without_places(table, spare[index]), hints[index]))
             roles.append(role)
-    load = file_loader(session, changes)
+    load = file_loader(session, changes, spare)
     chosen.tables = stage(session, sources, load)
     selected = []
     for staged, role in zip(chosen.tables, roles, strict=True):

@@ -14,6 +14,7 @@ from jobs.repair.engine.merging.values import merge_value
 from jobs.repair.engine.merging.versions import Versions
 from jobs.repair.engine.model.report import HasConflicts
 from jobs.repair.engine.model.secret_values import SecretMask
+from jobs.repair.engine.writing import unlocked
 from jobs.runtime.risk_log import RiskStop
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each
@@ -188,18 +189,21 @@ def test_result_that_is_too_long_for_its_column_is_a_conflict(shop):
     assert reasons(shop.preview(changes, merge_values=True)) == {("cards", "changed later in body"): 1}
 
 
+@pytest.mark.parametrize("step", ["lock_out_writers", "write_rows"])
 @pytest.mark.parametrize("key", ["seats", "plan"])
-def test_write_between_the_merge_and_the_lock_is_not_lost(shop, monkeypatch, key):
+def test_write_between_the_merge_and_the_lock_is_not_lost(shop, monkeypatch, key, step):
+    if step == "lock_out_writers":
+        monkeypatch.setattr(unlocked, "ATTEMPTS", 0)
     shop.run(ACCOUNTS)
     changes = shop.mistake(setting(plan="free"))
     shop.run(setting(theme="dark"))
-    lock = operations.lock_out_writers
+    lock = getattr(operations, step)
 
     def write_first(*arguments):
         shop.run(setting(**{key: 9}))
-        lock(*arguments)
+        return lock(*arguments)
 
-    monkeypatch.setattr(operations, "lock_out_writers", write_first)
+    monkeypatch.setattr(operations, step, write_first)
     if key == "plan":
         with pytest.raises(HasConflicts):
             shop.repair(changes, merge_values=True)

@@ -5,6 +5,8 @@ import re
 
 import pytest
 
+from dashboard.management import sample_text
+from jobs.repair.engine.model.samples import Sample
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
@@ -65,3 +67,19 @@ def test_samples_fit_the_terminal_while_json_and_downloads_keep_everything(repai
     for output in (whole, samples, download.read_text()):
         assert SETTINGS[-1] in output
         assert f"{BIO}Retired." in output
+
+
+def test_wide_rows_are_fitted_in_few_attempts(monkeypatch):
+    columns = [f"column_{number}" for number in range(100)]
+    samples = [Sample("public.wide", "insert", columns, ["a long enough value"] * 100, None, columns[:1])] * 5
+    attempts, table = [], sample_text._table
+
+    def counting(*arguments, **options):
+        attempts.append(arguments)
+        return table(*arguments, **options)
+
+    monkeypatch.setattr(sample_text, "_table", counting)
+    monkeypatch.setenv("COLUMNS", "300")
+    head = sample_text.format_samples(samples, is_whole=False)[2]
+    assert 280 < len(head) <= 300
+    assert len(attempts) <= 20

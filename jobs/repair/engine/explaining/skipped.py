@@ -49,14 +49,16 @@ def _query(staged: Staged, max_rows: int, max_bytes: int) -> str:
     cells = f"CASE WHEN o.pgbr_n IS NULL THEN {planned} ELSE {old} END"
     if staged.is_set:
         cells = _without_stale_values(staged, cells)
+    first = f"""SELECT pgbr_n FROM {staged.plan} p FULL JOIN {staged.interleaved} m USING (pgbr_n)
+        WHERE p.pgbr_conflict IS NOT NULL OR p.pgbr_n IS NULL ORDER BY 1 LIMIT {max_rows}"""
+    # The cells are built before the sort, for which the columns of both forms could be too many.
     return f"""
         WITH skipped AS (
             SELECT pgbr_n, COALESCE(p.pgbr_action, 'none') AS action,
                 COALESCE(p.pgbr_conflict, {sql.quote(reasons.INTERLEAVED)}) AS reason,
                 {cells} AS cells
-            FROM {staged.plan} p FULL JOIN {staged.interleaved} m USING (pgbr_n)
-            LEFT JOIN {staged.old} o USING (pgbr_n)
-            WHERE p.pgbr_conflict IS NOT NULL OR p.pgbr_n IS NULL ORDER BY 1 LIMIT {max_rows}
+            FROM ({first}) AS numbers LEFT JOIN {staged.plan} p USING (pgbr_n)
+            LEFT JOIN {staged.old} o USING (pgbr_n) OFFSET 0
         ), measured AS (
             SELECT action, reason, cells, sum(pg_column_size(cells)) OVER (ORDER BY pgbr_n) AS size
             FROM skipped

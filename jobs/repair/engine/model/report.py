@@ -159,7 +159,7 @@ class SkippedRows:
 
 @dataclass(frozen=True)
 class RepairReport:
-    """The counts leave out the rows with conflicts. `blocked_seconds` is how long writers had to wait.
+    """The counts leave out the rows with conflicts. `blocked_seconds` is how long the tables were locked.
 
     `counters` are the numeric columns in conflict, as SCHEMA.TABLE.COLUMN. `left_out` are the tables with
     changes that are not selected, and `referring` has patterns of other tables that refer to returning rows.
@@ -305,13 +305,18 @@ class RepairReport:
     @property
     def locking_text(self) -> str:
         """A sentence that says whether the repair is expected to block writers."""
-        needs_lock = any(one.updated or one.deleted or one.added_columns for one in self.tables)
+        needs_lock = any(one.deleted or one.added_columns for one in self.tables)
         if any(one.is_created for one in self.tables):
             needs_lock = True  # A foreign key locks the table that it refers to.
-        if self.conflicts and {group.kind for group in self.groups} != {"deleted"}:
-            needs_lock = True  # Even a skipped update or delete is planned under the lock.
+        if self.conflicts and any(group.kind == "inserted" for group in self.groups):
+            needs_lock = True  # Even a skipped delete is planned under the lock.
         if needs_lock or self.sequence_statements:
             return "The repair is expected to block writes to these tables and to those that they refer to."
+        if any(one.updated for one in self.tables) or any(group.kind == "updated" for group in self.groups):
+            return (
+                "The repair normally locks only the rows that it changes. It blocks writes to the tables if "
+                "one has a trigger or no key, or if a key or a reference depends on a reverted column."
+            )
         return (
             "The repair normally locks no table, unless one has an INSERT trigger or no key. It does lock "
             "the parents of the returning rows against DELETE and FOR UPDATE."

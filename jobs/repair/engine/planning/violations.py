@@ -67,6 +67,7 @@ def index_check(index: UniqueIndex) -> Check:
 
 def marking_statements(staged: Staged, checks: Sequence[Check]) -> Iterator[str]:
     """Yield the statement that marks the rows which violate one of the checks, unless none can."""
+    checks = [check for check in checks if staged.live.hidden.isdisjoint(check.columns)]
     if checks and (staged.has_inserts or staged.changed):
         reason = _first_violation(staged, checks)
         yield f"""

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from psycopg import DataError, IntegrityError, ProgrammingError, sql
 
 from jobs.repair.engine.model.changes import OWN_PARTS, SIDES, Changes, Part, TableChanges, rows_file
-from jobs.repair.engine.staging import dropped, lock_table, sets
+from jobs.repair.engine.staging import dropped, lock_table, sets, wide_tables
 from jobs.repair.engine.staging.fit import (
     Hints,
     Unfit,
@@ -43,6 +44,7 @@ from pgbr.util.text import quote_identifier
 
 PLAN_COLUMNS = f"""pgbr_action text DEFAULT 'insert', pgbr_leaf oid, pgbr_tid tid, pgbr_conflict text,
     pgbr_columns text[], pgbr_round int DEFAULT {NO_CONFLICT}, pgbr_found text"""
+WHOLE_PARTS = (*SIDES, *OWN_PARTS.values(), "staying", "displaced")  # Their files have the table's columns.
 
 
 class Source(NamedTuple):
@@ -53,14 +55,24 @@ class Source(NamedTuple):
     hints: Hints
 
 
-def file_loader(session: Session, changes: Changes) -> Loader:
+def file_loader(
+    session: Session, changes: Changes, spare: Mapping[int, Sequence[int]] | None = None
+) -> Loader:
+    """`spare` has the result of `wide_tables.spare_places` by each table's index."""
+
     def load(index: int, side: Part, rows: Rows, names: Sequence[str]) -> None:
-        if (path := rows_file(changes.folder, index, side)).exists():
-            destination = rows.destination(session, names)
-            statement = f"COPY {destination} FROM STDIN (ENCODING {sql.quote(changes.encoding)})"
-            with path.open("rb") as file, session.cursor().copy(statement) as copy:
-                while piece := file.read(COPY_BYTES):
-                    copy.write(piece)
+        path = rows_file(changes.folder, index, side)
+        if not path.exists():
+            return
+        statement = (
+            f"COPY {rows.destination(session, names)} FROM STDIN (ENCODING {sql.quote(changes.encoding)})"
+        )
+        with path.open("rb") as file, session.cursor().copy(statement) as copy:
+            pieces = iter(partial(file.read, COPY_BYTES), b"")
+            if spare and spare[index] and side in WHOLE_PARTS:
+                pieces = wide_tables.lines_without(path, spare[index])
+            for piece in pieces:
+                copy.write(piece)
 
     return load
 
@@ -90,7 +102,7 @@ def _describe(session: Session, sources: Sequence[Source]) -> list[Staged]:
             linked[end.root].update(end.columns)
     found = []
     for (place, changes, hints), table, (created, pending) in zip(sources, tables, objects, strict=True):
-        live = described[table.oid]
+        live = wide_tables.narrowed(session, described[table.oid], changes)
         refuse_reserved_names(live)
         existing = {column.name for column in live.columns}
         missing = [one for one in changes.dropped if one.name not in existing]

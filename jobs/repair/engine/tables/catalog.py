@@ -42,13 +42,15 @@ WITH RECURSIVE chain (oid, typmod, depth) AS (
     UNION ALL SELECT typbasetype, typtypmod, depth + 1 FROM chain,
         LATERAL (SELECT * FROM pg_type WHERE oid = chain.oid AND typtype = 'd' LIMIT 1) AS domain)
 """
+# The default d of the column a. Only a generated column needs its table, all of whose columns would be read.
+DEFAULT = "pg_get_expr(d.adbin, CASE a.attgenerated WHEN '' THEN 0 ELSE d.adrelid END)"
 COLUMNS = f"""
 SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE.format("a.attcollation")},
-    CASE a.attgenerated WHEN '' THEN '' ELSE pg_get_expr(d.adbin, d.adrelid) END, a.attidentity = 'a',
+    CASE a.attgenerated WHEN '' THEN '' ELSE {DEFAULT} END, a.attidentity = 'a',
     t.typnamespace = 'pg_catalog'::regnamespace, a.attnotnull,
     a.atthasdef OR a.attidentity <> '' OR t.typdefaultbin IS NOT NULL,
     ({TYPE_CHAIN} SELECT format_type(oid, typmod) FROM chain ORDER BY depth DESC LIMIT 1),
-    COALESCE(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(t.typdefaultbin, 0), ''),
+    COALESCE({DEFAULT}, pg_get_expr(t.typdefaultbin, 0), ''),
     EXISTS (SELECT FROM regexp_matches(d.adbin::text, ':funcid ([0-9]+)', 'g') AS called
         WHERE (SELECT provolatile FROM pg_proc WHERE oid = called[1]::oid) = 'v'),
     EXISTS (SELECT FROM pg_constraint
@@ -248,13 +250,15 @@ class Reference:
 class Description:
     """A live table. `identity` is its primary key, or else a unique index on NOT NULL columns, or None.
 
-    `other_keys` are the single columns that also identify its rows.
+    `other_keys` are the single columns that also identify its rows. The `hidden` columns of a very wide
+    table are missing from `columns`.
     """
 
     table: Table
     columns: list[LiveColumn]
     identity: UniqueIndex | None
     other_keys: Sequence[str] = ()
+    hidden: frozenset[str] = frozenset()
 
     @property
     def name(self) -> str:

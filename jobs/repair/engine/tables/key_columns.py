@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from jobs.repair.engine.tables.catalog import (
+    DEFAULT,
     REFERS_BY_NAME,
     Description,
     End,
@@ -30,7 +31,8 @@ MAX_ROWS_READ = 10_000  # to judge a column, while writers may be waiting
 PERIOD = "^20[0-9]{2}([-/][0-9]+){0,2}$"  # as in 2026, 2026/27 or 2026-01-31
 # The sequences (s) that columns (a) own, or use in defaults (d).
 # PostgreSQL records no dependency for a name in a text, as in nextval('s'::text).
-SEQUENCES = """
+# Each OFFSET forces an index lookup, where a join would read all sequences for every column.
+SEQUENCES = f"""
 FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
 LATERAL (
     SELECT objid FROM pg_depend WHERE (classid, refclassid, refobjid, refobjsubid)
@@ -38,27 +40,28 @@ LATERAL (
     UNION SELECT refobjid FROM pg_depend
     WHERE (classid, objid, refclassid) = ('pg_attrdef'::regclass, d.oid, 'pg_class'::regclass)
     UNION SELECT named.oid FROM
-        substring(pg_get_expr(d.adbin, d.adrelid) FROM '^nextval[(][(]''([^'']+)''::text') AS typed,
-        LATERAL (SELECT seqrelid FROM pg_sequence WHERE typed IS NOT NULL OFFSET 0) AS sequences
-        JOIN pg_class named ON named.oid = seqrelid
+        substring({DEFAULT} FROM '^nextval[(][(]''([^'']+)''::text') AS typed,
+        LATERAL (SELECT * FROM pg_class WHERE relkind = 'S' AND typed IS NOT NULL OFFSET 0) AS named
     WHERE typed = concat(named.relnamespace::regnamespace, '.', quote_ident(named.relname))
     OR typed = quote_ident(named.relname)
         AND named.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = a.attrelid)
-) AS used (oid) JOIN pg_class s USING (oid) JOIN pg_namespace n ON n.oid = s.relnamespace
-JOIN pg_sequence q ON q.seqrelid = s.oid
+) AS used (sequence_oid),
+LATERAL (SELECT * FROM pg_sequence WHERE seqrelid = sequence_oid OFFSET 0) AS q,
+LATERAL (SELECT * FROM pg_class WHERE oid = q.seqrelid OFFSET 0) AS s,
+LATERAL (SELECT * FROM pg_namespace WHERE oid = s.relnamespace OFFSET 0) AS n
 WHERE a.attnum > 0
 """
 COLUMN_SEQUENCES = f"{SEQUENCES} AND a.attrelid = ANY (ARRAY(SELECT member FROM {MEMBERS}))"
 # Without a default, a trigger may change the sequence's numbers.
-IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
-    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(]([^()]*|[(]''[^()]*[)]::regclass)[)]$',
+IS_PLAIN = f"""((SELECT typcategory = 'N' FROM pg_type WHERE oid = a.atttypid)
+    AND COALESCE({DEFAULT} ~ '^nextval[(]([^()]*|[(]''[^()]*[)]::regclass)[)]$',
         a.attidentity <> ''))"""
 COLUMNS = f"""
 SELECT root::bigint, schema, sequence, name, bool_or(is_plain), COALESCE(max(expression), ''), oid::bigint,
     relfilenode::bigint, seqincrement, seqcache, seqmax, is_logged
 FROM {MEMBERS}, LATERAL (
     SELECT n.nspname::text AS schema, s.relname::text AS sequence, a.attname::text AS name,
-        {IS_PLAIN} AS is_plain, pg_get_expr(d.adbin, d.adrelid) AS expression, s.oid, s.relfilenode, q.*,
+        {IS_PLAIN} AS is_plain, {DEFAULT} AS expression, s.oid, s.relfilenode, q.*,
         s.relpersistence = 'p' AS is_logged
     {SEQUENCES} AND a.attrelid = member OFFSET 0) AS used
 GROUP BY 1, 2, 3, 4, 7, 8, 9, 10, 11, 12 ORDER BY 7

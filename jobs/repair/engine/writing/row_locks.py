@@ -64,8 +64,7 @@ def _pass(staged: Staged, rows: str, count: int, is_same_row: str) -> str:
     # Locking a row takes longer than reading its xmax, which is 0 if nobody has locked or changed it.
     is_free = f"""t.xmax = '0' OR EXISTS (
         SELECT FROM {live.source} x WHERE {live.same_key("x", "p")} FOR NO KEY UPDATE SKIP LOCKED)"""
-    return f"""
-        WITH step_written AS (
+    return f"""WITH step_written AS (
             UPDATE {live.source} t SET {assignments(staged)}
             FROM {by_position(rows, ["pgbr_found", *live.key, *staged.changed])}
             WHERE {is_same_row} AND {is_as_found(staged)} AND ({is_free}) RETURNING p.pgbr_n)

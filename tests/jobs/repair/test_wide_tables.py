@@ -1,0 +1,102 @@
+"""Updates are reverted in tables with as many columns as PostgreSQL allows."""
+
+import pytest
+
+from jobs.runtime.interface import JobFailed
+from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.commands import each
+from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.ordering import source as source
+from tests.jobs.repair.rows import reasons
+from tests.jobs.repair.rows import shop as shop
+
+pytestmark = pytest.mark.slow
+
+
+def wide_table(count):
+    """Return SQL for a table whose last two columns have constraints, so that they cannot be left out."""
+    columns = ", ".join(f"c{number}_ int NOT NULL" for number in range(count - 3))
+    return f"""CREATE TABLE wide (uid int PRIMARY KEY, {columns}, code serial UNIQUE, top int DEFAULT 9,
+        CHECK (c1_ <= top)); {insert(count, 1, 2, 3)}"""
+
+
+def insert(count, *keys):
+    numbers = ", ".join(map(str, range(count - 3)))
+    return f"INSERT INTO wide SELECT unnest(ARRAY{list(keys)}), {numbers}"
+
+
+@pytest.mark.parametrize("count", [900, 1592, 1600])
+def test_updated_columns_are_reverted_undone_and_redone(shop, count):
+    shop.run(wide_table(count))
+    last = f"c{count - 4}_"
+    later = f"UPDATE wide SET c{count - 5}_ = c{count - 5}_ + 1"
+    shop.run(later)
+    expected = shop.state()
+    shop.run(later.replace("+", "-"))
+    changes = shop.mistake(f"UPDATE wide SET c1_ = 0 WHERE uid < 3; UPDATE wide SET {last} = 0 WHERE uid = 3")
+    shop.run(later)
+    damaged = shop.state()
+    assert shop.preview(changes).tables[0].updated == 3
+    shop.repair(changes)
+    assert shop.state() == expected
+    shop.reverse()
+    assert shop.state() == damaged
+    shop.reverse()
+    assert shop.state() == expected
+
+
+def test_check_of_several_columns_is_a_conflict_in_the_widest_table(shop):
+    shop.run(wide_table(1600))
+    changes = shop.mistake("UPDATE wide SET c1_ = 0")
+    shop.run("UPDATE wide SET top = 0 WHERE uid = 1")
+    assert list(reasons(shop.preview(changes)).values()) == [1]
+
+
+@pytest.mark.parametrize("count", [900, 1592])
+def test_deleted_and_inserted_rows_are_reverted(shop, count):
+    shop.run(wide_table(count))
+    expected = shop.state()
+    changes = shop.mistake(f"DELETE FROM wide WHERE uid = 1; {insert(count, 4)}")
+    damaged = shop.state()
+    assert shop.preview(changes).has_changes
+    shop.repair(changes, ["likely-duplicates"])
+    assert shop.state() == expected
+    shop.reverse(["likely-duplicates"])
+    assert shop.state() == damaged
+
+
+def test_deleted_rows_of_the_widest_table_are_refused_with_the_limit(shop):
+    shop.run(wide_table(1600))
+    changes = shop.mistake("DELETE FROM wide WHERE uid = 1; UPDATE wide SET c1_ = 0")
+    with pytest.raises(JobFailed, match=r"public.wide has 1,600 columns. With more than 1,592"):
+        shop.preview(changes)
+
+
+@pytest.mark.parametrize(
+    ("method", "count"), [("set", 900), ("set", 1600), ("replay", 1600), ("time", 1600), ("period", 900)]
+)
+def test_each_method_reverts_a_wide_table_and_skips_its_conflict(repairs, count, method):
+    shop = repairs.start(f"{wide_table(count)}; {insert(count, 4, 5)}")
+    before = shop.run("SELECT clock_timestamp()::text")[0]
+    first = shop.commit("UPDATE wide SET c1_ = 0, c2_ = 0 WHERE uid < 4")
+    second = shop.commit("UPDATE wide SET c1_ = -1 WHERE uid < 3")
+    mistakes = [first, second]
+    if count < 1600:
+        mistakes.append(shop.commit(f"DELETE FROM wide WHERE uid = 4; {insert(count, 6)}"))
+    after = shop.run("SELECT clock_timestamp()::text")[0]
+    shop.commit("UPDATE wide SET c1_ = 7 WHERE uid = 1; UPDATE wide SET c5_ = 0 WHERE uid = 2")
+    options = {
+        "set": each(*mistakes),
+        "replay": [*each(*mistakes), "--replay"],
+        "time": ["--at", before, "--table", "wide", "--column", "c2_"],
+        "period": ["--at", before, "--until", after, "--table", "wide", "--delete-inserted"],
+    }
+    preview = repairs.repair(*options[method], "--preview")
+    repairs.repair(
+        "--apply", preview.id, "--where", "uid<9", "--skip-conflicts", "--accept", "likely-duplicates"
+    )
+    rows = shop.run("SELECT ARRAY[uid, c1_, c2_, c5_] FROM wide ORDER BY uid")
+    if method == "time":
+        assert rows[:3] == [[1, 7, 2, 5], [2, -1, 2, 0], [3, 0, 2, 5]]
+    else:
+        assert rows == [[1, 7, 0, 5], [2, 1, 2, 0], [3, 1, 2, 5], [4, 1, 2, 5], [5, 1, 2, 5]]
