@@ -12,6 +12,8 @@ from tests.jobs.repair.rows import shop as shop
 
 pytestmark = pytest.mark.slow
 
+ALL_KINDS = ["--only=deleted", "--only=updated", "--only=inserted"]
+
 
 def wide_table(count):
     """Return SQL for a table whose last two columns have constraints, so that they cannot be left out."""
@@ -89,7 +91,7 @@ def test_each_method_reverts_a_wide_table_and_skips_its_conflict(repairs, count,
         "set": each(*mistakes),
         "replay": [*each(*mistakes), "--replay"],
         "time": ["--at", before, "--table", "wide", "--column", "c2_"],
-        "period": ["--at", before, "--until", after, "--table", "wide", "--delete-inserted"],
+        "period": ["--at", before, "--until", after, "--table", "wide", *ALL_KINDS],
     }
     preview = repairs.repair(*options[method], "--preview")
     repairs.repair(

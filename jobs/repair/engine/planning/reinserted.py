@@ -101,5 +101,9 @@ def _variety_query(staged: Staged, names: list[str]) -> str:
     """Return a query for a sample's size, its distinct rows, and the distinct values of each column."""
     sample = f"""(SELECT {column_list(names)} FROM {staged.plan} LIMIT {MAX_SAMPLED})
         UNION ALL (SELECT {column_list(names)} FROM {staged.live.source} LIMIT {MAX_SAMPLED})"""
-    each = ", ".join(f"count(DISTINCT {as_text('r', [name])})" for name in names)
-    return f"SELECT count(*), count(DISTINCT {as_text('r', names)}), ARRAY[{each}] FROM ({sample}) r"
+    values = ", ".join(as_text("r", [name]) for name in names)
+    # The server needs seconds to plan an aggregate for each of several hundred columns.
+    each = f"""SELECT count(DISTINCT cells.value) FROM sample r,
+        unnest(ARRAY[{values}]) WITH ORDINALITY AS cells (value, place) GROUP BY cells.place"""
+    return f"""WITH sample AS ({sample})
+        SELECT count(*), count(DISTINCT {as_text("r", names)}), ARRAY({each}) FROM sample r"""
