@@ -5,13 +5,14 @@ Transactions, a period, a backup, a time and a stored preview all supply their r
 `previewing` and `operations` then use one transaction in the target, with the same `steps`:
 
 1. It loads the rows into temporary tables, and locks out writers. A preview uses a snapshot instead of the
-   lock, and ends after step 3. A repair that only inserts rows first tries the remaining steps without the
-   lock, as `jobs.repair.engine.writing.unlocked` describes.
+   lock, and ends after step 3. Most repairs that only insert and update rows first try the remaining steps
+   without the lock, as `jobs.repair.engine.writing.unlocked` describes.
 2. It compares each row with the live one, and plans an insert, an update, a delete or nothing.
 3. It checks the plan against the tables' constraints, and repeats that until skipping a row causes no further
    conflict.
 4. It makes all changes in one statement. Foreign keys act only at its end, so cycles work and nothing is left
-   to cascade to. The server's counters of changed rows must agree with the plan.
+   to cascade to. Without the lock, the updates follow in their own statements. The server's counters
+   of changed rows must agree with the plan.
 5. It saves the changed rows' two forms, and writes the table restore's journal in version 2. Undo runs the
    same steps on those rows.
 

@@ -236,7 +236,6 @@ def test_random_concurrent_writes_are_kept_and_every_other_value_is_reverted(sho
         assert shop.ask("SELECT * FROM orders ORDER BY uid") == application.expected("lost"), seed
         if not application.kinds:
             assert report.blocked_seconds == 0, seed
-        outcomes[
-            f"{'/'.join(application.kinds) or 'inserts'}: {'table' if report.blocked_seconds else 'rows'}"
-        ] += 1
+        writes = "/".join(application.kinds) or "inserts"
+        outcomes[writes, "table" if report.blocked_seconds else "rows"] += 1
     print(f"\n{DRAWS} reverts by the application's writes and what was locked: {dict(outcomes)}")

@@ -14,20 +14,23 @@ from pgbr.util.text import format_names
 
 # ruff: noqa: S608  names are quoted, and the only values are numbers
 
-# The views that read a table, directly or through other views. NULL stands for any of its columns.
+# The views that read a table, directly or through other views. NULL stands for any of its columns. Each
+# OFFSET forces an index lookup, where a join would read a whole catalog for every table.
 VIEWS = """
 WITH RECURSIVE readers (oid, columns) AS (
     SELECT relid::oid, %(columns)s::text[] FROM (
         SELECT %(oid)s::oid UNION SELECT relid FROM pg_partition_tree(%(oid)s::oid)) AS tree (relid)
-    UNION SELECT ev_class, NULL FROM readers r
-    JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = r.oid
-    JOIN pg_rewrite w ON classid = 'pg_rewrite'::regclass AND w.oid = objid AND ev_type = '1'
-    LEFT JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
-    WHERE COALESCE(attname = ANY (r.columns) OR attgenerated <> '', true)
+    UNION SELECT ev_class, NULL FROM readers r, LATERAL (
+        SELECT ev_class FROM pg_depend
+        JOIN pg_rewrite w ON classid = 'pg_rewrite'::regclass AND w.oid = objid AND ev_type = '1'
+        LEFT JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
+        WHERE refclassid = 'pg_class'::regclass AND refobjid = r.oid
+        AND COALESCE(attname = ANY (r.columns) OR attgenerated <> '', true) OFFSET 0) AS rules
 )
 SELECT nspname || '.' || relname, c.oid::regclass::text, age(c.xmin), pg_stat_get_tuples_deleted(c.oid) > 0
-FROM readers JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace
-WHERE relkind = 'm' AND relispopulated
+FROM readers, LATERAL (
+    SELECT c.oid, c.xmin, nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE c.oid = readers.oid AND relkind = 'm' AND relispopulated OFFSET 0) AS c
 """
 
 
