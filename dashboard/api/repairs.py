@@ -170,7 +170,7 @@ class RowQuery(RequestBody):
         description="A text in any letter case. It finds no secrets.",
         json_schema_extra=WRITE_ONLY,
     )
-    offset: int = Field(0, ge=0)
+    offset: int = Field(0, ge=0, lt=2**31)
     limit: int = Field(100, ge=1, le=MAX_LISTED_ROWS)
 
 

@@ -8,7 +8,19 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 
 EXIT_REFUSED = 2
+MAX_NUMBER = 2**31 - 1
 GIVEN = "given_options"  # The parsed options have all values of each single-value option here, by dest.
+
+
+def whole_number(text: str) -> int:
+    """Parse the value of an integer option. No option needs more than PostgreSQL's type integer holds."""
+    try:
+        number = int(text)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"invalid int value: {text[:40]!r}") from None
+    if abs(number) > MAX_NUMBER:
+        raise argparse.ArgumentTypeError(f"the number is out of range; use one up to {MAX_NUMBER:,}")
+    return number
 
 
 class _StoreAndRecord(argparse._StoreAction):
@@ -61,6 +73,8 @@ class RepeatCheckingCommand(BaseCommand):
         self._flags_by_dest: dict[str, str] = {}
         # Django creates the parser and adds the options in one call, so no action can be registered before.
         for action in parser._actions:
+            if action.type is int:
+                action.type = whole_number
             if type(action) is argparse._StoreAction and action.option_strings:
                 action.__class__ = _StoreAndRecord
                 self._flags_by_dest.setdefault(action.dest, action.option_strings[0])
