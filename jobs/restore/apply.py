@@ -23,16 +23,16 @@ from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import as_job_failure, first_line
-from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
+from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome, ScratchFull
 from jobs.runtime.risk_log import RiskStop
 from jobs.runtime.steps_left import StepLeft, record_steps_left
 from jobs.runtime.summaries import warnings_of
 from jobs.target import session_defaults, settings
+from jobs.target.commit import CommitUnknown
 from jobs.target.destination import (
     Destination,
     DestinationSpec,
     LoadFunction,
-    SwapOutcomeUnknown,
     drop_empty_previous,
     drop_leftovers,
     open_destination,
@@ -47,6 +47,7 @@ from jobs.target.verification import missing_relations
 from pgbr.postgres.client.server_errors import ErrorFacts, exception_chain, facts_of
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 from pgbr.postgres.restore.hints import Attempt, with_restore_hint
+from pgbr.storage.base import StoreError
 from pgbr.util.text import pluralize
 
 MAX_ERRORS_SHOWN = 10
@@ -97,7 +98,7 @@ def apply_restore(
                     stop.values["held"] = hold_database(lock, row, spec, destination.conninfo.dbname)
                     destination.is_held = True
                 raise
-    except SwapOutcomeUnknown as failure:
+    except CommitUnknown as failure:
         if spec.sequences:
             loader.warnings += spec.sequences.warnings
         raise JobFailed(str(failure), **_result_columns(loader)) from failure
@@ -184,6 +185,8 @@ def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome |
 def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
     """Return a failure's message with advice for the server's error behind it."""
     for error in exception_chain(failure):
+        if isinstance(error, ScratchFull | OSError | StoreError):  # No server is to blame.
+            return str(failure)
         if isinstance(error, LoadFailed):
             return with_restore_hint(str(failure), attempt, error.facts, error.cause)
         if isinstance(error, ScriptFailed) and facts_of(error.args[0]).sqlstate:

@@ -33,7 +33,8 @@ from jobs.runtime.interface import JobFailed, Outcome
 from jobs.runtime.steps_left import record_steps_left
 from jobs.runtime.summaries import warnings_of
 from jobs.target import create, private
-from jobs.target.destination import DestinationSpec, SwapOutcomeUnknown, promote, save_history
+from jobs.target.commit import CommitUnknown
+from jobs.target.destination import DestinationSpec, promote, save_history
 from jobs.target.lock import TargetLock
 from jobs.target.protection import protection_reason
 from jobs.target.sequence_handover import SequenceHandover
@@ -74,7 +75,7 @@ def swap_held(job: Job, request: RestoreRequest, lock: TargetLock, control: JobC
             private.allow_connections(lock.maintenance_session, name, allowed=True)
             warnings = _decide(job, request, holder, name, spec, lock, control)
         columns = promote(lock, job, spec, control, name)
-    except SwapOutcomeUnknown:
+    except CommitUnknown:
         raise
     except JobFailed as failure:
         failure.args = (f"{failure} {held.note}",)

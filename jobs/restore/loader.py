@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -12,13 +12,16 @@ from typing import Any
 
 import psycopg
 
+from jobs.restore.feeding import feed_stdin, gate_last_chunk
 from jobs.restore.owners import Owners
 from jobs.restore.plan import RestorePlan
 from jobs.restore.privileges import PrivilegeSteps
+from jobs.restore.script_commit import run_and_commit
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.progress_writer import ByteMeter, LogTail
 from jobs.target import session_defaults, sessions
+from jobs.target.commit import ToolTransaction
 from jobs.target.lock import TargetLock
 from jobs.target.superuser import find_skips, needs_probing, script_skips
 from jobs.target.text_formats import set_for_session
@@ -89,6 +92,7 @@ class ArchiveLoader:
         self.meter = ByteMeter(None, self.control.wait)
         self._progress = RestoreProgress(self.contents.toc, self.total)
         self._restore_errors = RestoreErrors()
+        self._transaction = ToolTransaction(self.lock)
         self._mutex = threading.Lock()
         self._last_sample: tuple[int, float] = (0, 0.0)
         self._kills: list[Callable[[], None]] = []
@@ -139,9 +143,12 @@ class ArchiveLoader:
             self._run_sql(self.generate_sql(None, gate_last_chunk(chunks, gate)), lambda: None)
         else:
             self.committing = foreign
+            gated = gate_last_chunk(chunks, self._commit_gate(gate))
             with self._pg_restore(None, dbname=conninfo.dbname) as child:
-                feed_stdin(child, gate_last_chunk(chunks, self._commit_gate(gate)))
+                feed_stdin(child, gated)
                 self._wait_for_exit(child)
+            for _ in gated:  # After a lost reply to an early COMMIT, the rest is still to be verified.
+                pass
 
     def finish_privileges(self, conninfo: Conninfo) -> None:
         """Restore the privileges and owners that the load left to pgbr. SQL leaves only the owners."""
@@ -277,8 +284,10 @@ class ArchiveLoader:
             on_line=self._on_log_line,
             secrets=self.conninfo.secrets,
         )
+        commits_target = self.plan.single_transaction and dbname == self.lock.name
+        watching = self._transaction.watching() if commits_target else nullcontext()
         try:
-            with child, self._kill_on_abort(child.kill):
+            with child, self._kill_on_abort(child.kill), watching:
                 yield child
         finally:
             self.log = child.log
@@ -294,6 +303,11 @@ class ArchiveLoader:
         try:
             child.check()
         except ToolFailed as error:
+            if self._restore_errors.is_commit_unanswered:
+                is_committed = self._transaction.find_outcome()
+                self.committing, self.committed = is_committed is not False, is_committed is True
+                if is_committed:
+                    return
             self.lock.check()
             self.control.check_tool(error)
             self._collect_errors()
@@ -369,9 +383,10 @@ class ArchiveLoader:
                 pinned=self.plan.formats.settings,
             )
             try:
-                result = loader.run(chunks, before_commit, begin)
+                run = partial(loader.run, chunks, after_begin=begin)
+                result = run_and_commit(run, session, self.lock, self.plan, before_commit)
             except (Interrupted, PgToolsError) as error:
-                if isinstance(error, ScriptFailed) and error.refused:
+                if isinstance(error, ScriptFailed) and (error.refused or session.closed):
                     self.committing = False
                 self.lock.check()
                 self.control.check()
@@ -462,39 +477,3 @@ class ArchiveLoader:
             self.committing = True
 
         return checked
-
-
-def feed_stdin(child: ToolProcess, chunks: Iterable[bytes]) -> None:
-    """Write all chunks to the tool's stdin, stopping early if the tool fails.
-
-    If the tool exits successfully before the end, the remaining chunks are still consumed so that they are
-    counted and checksummed.
-    """
-    reading = True
-    for chunk in chunks:
-        reading = reading and _write_chunk(child, chunk)
-        if not reading and child.wait() != 0:
-            return
-    child.stdin.close()
-
-
-def _write_chunk(child: ToolProcess, chunk: bytes) -> bool:
-    rest = memoryview(chunk)
-    try:
-        while rest:
-            rest = rest[child.stdin.write(rest) :]
-    except BrokenPipeError:
-        return False
-    return True
-
-
-def gate_last_chunk(chunks: Iterable[bytes], gate: Callable[[], None]) -> Iterator[bytes]:
-    """Yield the chunks, calling `gate` before the last one. `gate` can raise to withhold it."""
-    held = b""
-    for chunk in chunks:
-        if held:
-            yield held
-        held = chunk
-    gate()
-    if held:
-        yield held

@@ -41,6 +41,10 @@ class FailedAtTarget(JobFailed):
     """
 
 
+class ScratchFull(JobFailed):
+    """The disk of the worker's temporary directory is full, and not that of the user's server."""
+
+
 class VerdictUnknown(Exception):
     """The worker must exit during a database outage, unsure whether the job's result was saved."""
 

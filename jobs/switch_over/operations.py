@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db import transaction
+from django.db import connection, transaction
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
@@ -23,7 +24,7 @@ from jobs.connections.metadata_database import REGISTRATION_ID
 from jobs.databases.discovery import INHERITED_COLUMNS, registered_names
 from jobs.databases.editing import DatabaseChange, require_full_access, unique_name
 from jobs.databases.registration import interactive_session
-from jobs.errors import Conflict, NotFound
+from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.migrate.enqueue import saved_target
 from jobs.migrate.writes import SINCE_COPY, Baseline, Observer, Writes, address_of, compare
 from jobs.models import Database, MigrationJob, PitrServer, RestoreJob
@@ -36,10 +37,12 @@ from jobs.runtime.control import JobControl
 from jobs.runtime.request_limits import inspection_limit, work_directory
 from jobs.runtime.summaries import ACCESS_PREFIX, is_access_report, warnings_of
 from jobs.switch_over.replacement import Move, move_of
+from jobs.target.commit import CommitUnknown, confirmed_commit
 from jobs.target.lock import find_database_oid
 from jobs.target.undo_state import TargetJob
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.error_messages import got_no_answer
 from pgbr.postgres.client.errors import LoginRefused, PgToolsError
 from pgbr.postgres.dump.flags import DumpFlags
@@ -253,7 +256,7 @@ def switch_over(
         raise RoleRefused(
             f'The stored password of "{plan.target.user}" is not sent to another server. Enter it again.'
         )
-    with collect_notes() as notes, transaction.atomic():
+    with collect_notes() as notes, _confirmed_transaction(plan.database):
         database = _apply(job_id, plan, by)
     # A database that left a server already has a note about that.
     if may_enable_pitr(database, by) and not moved_databases.server_left_by(database):
@@ -262,6 +265,29 @@ def switch_over(
             f"The new server has no point-in-time recovery. Enable it with `{command('pitr enable')} {name}`."
         )
     return replace(plan, database=database, notes=notes)
+
+
+@contextmanager
+def _confirmed_transaction(database: Database) -> Iterator[None]:
+    """Run the block in a transaction of the metadata database, even if the reply to its COMMIT is lost."""
+    doubt = f"Check the URL of {database.name} to see whether it was switched."
+    try:
+        with ExitStack() as after_commit, transaction.atomic():
+            yield
+            session = connection.connection
+            hooks = [registered[1] for registered in connection.run_on_commit]
+            after_commit.enter_context(confirmed_commit(session, _reconnect, JobControl(), doubt, None))
+    except CommitUnknown as unknown:
+        raise ServiceError(str(unknown)) from unknown
+    if session.closed:  # Django has discarded them.
+        for hook in hooks:
+            hook()
+
+
+def _reconnect() -> Session:
+    session: Session = connection.get_new_connection(connection.get_connection_params())
+    session.autocommit = True
+    return session
 
 
 def may_enable_pitr(database: Database, by: User) -> bool:

@@ -26,8 +26,9 @@ from jobs.runtime.control import JobControl
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.target import create, names, private, session_defaults, sessions, swap
+from jobs.target.commit import CommitUnknown
 from jobs.target.create import DatabaseProperties
-from jobs.target.lock import TargetLock, find_database_name, find_database_oid
+from jobs.target.lock import TargetLock, find_database_name
 from jobs.target.sequence_handover import SequenceHandover
 from jobs.target.settings_plan import SettingsPlan
 from jobs.target.swap import Rename
@@ -35,8 +36,6 @@ from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, backend_pid
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 
-# A server that has crashed needs time to restart.
-SWAP_CHECK_ATTEMPTS, SWAP_CHECK_SECONDS = 15, 2.0
 NO_PREVIOUS_COLUMNS: dict[str, Any] = {"kept_name": None, "kept_oid": None, "kept_until": None}
 NO_SWAP_COLUMNS: dict[str, Any] = NO_PREVIOUS_COLUMNS | {"landed_oid": None}
 TEMPORARY_DATABASES = (
@@ -44,10 +43,6 @@ TEMPORARY_DATABASES = (
 )
 
 log = logging.getLogger(__name__)
-
-
-class SwapOutcomeUnknown(JobFailed):
-    """The connection was lost during the swap, and it is unknown whether the swap was committed."""
 
 
 @dataclass
@@ -159,7 +154,7 @@ def open_destination(
         _require_reachable(lock, name)
         destination.promote = lambda: promote(lock, job, spec, control, name)
         yield destination
-    except SwapOutcomeUnknown:
+    except CommitUnknown:
         settled = False
         raise
     finally:
@@ -221,52 +216,24 @@ def promote(
     lock.close_target_session()
     first = partial(private.copy_access, lock.maintenance_session, lock.name, name) if spec.scrub else None
     sequences = spec.sequences if spec.sequences and spec.sequences.advances else None
-    _swap(lock, renames, columns["landed_oid"], control, first, sequences)
+    _swap(lock, renames, first, sequences)
     return columns | drop_empty_previous(lock, spec.mode, columns["kept_name"], columns["kept_oid"])
 
 
 def _swap(
     lock: TargetLock,
     renames: list[Rename],
-    landed_oid: int,
-    control: JobControl,
     first: Callable[[], None] | None,
     sequences: SequenceHandover | None,
 ) -> None:
     try:
-        swap.swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences)
+        swap.swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences, lock)
     # Nothing was renamed. For example, the server may have run out of connections.
     except PgToolsError as error:
         raise JobFailed(str(error), **NO_SWAP_COLUMNS) from error
     except psycopg.Error as error:
-        # The COMMIT may have succeeded even though its response was lost.
-        if _is_swap_committed(lock, landed_oid, control):
-            return
-        reason = first_line(error)
-        raise JobFailed(
-            f"The swap failed, and no database was renamed: {reason}", **NO_SWAP_COLUMNS
-        ) from error
-
-
-def _is_swap_committed(lock: TargetLock, oid: int, control: JobControl) -> bool:
-    """Return whether the restored database got the target's name before the connection broke.
-
-    The check is retried while the server may be restarting. Raises `SwapOutcomeUnknown` if the server stays
-    unreachable.
-    """
-    for _ in range(SWAP_CHECK_ATTEMPTS):
-        try:
-            with lock.open_session() as session:
-                return find_database_oid(session, lock.name) == oid
-        except (psycopg.Error, ConnectionFailed) as error:
-            last_error: Exception = error
-        if control.wait(SWAP_CHECK_SECONDS):
-            break
-    raise SwapOutcomeUnknown(
-        f"The connection to {lock.conninfo.host_label} was lost during the swap, and the server is still "
-        f'unreachable. "{lock.name}" is either the previous database or the restored one. pgbr checks this '
-        "as soon as the server is reachable and updates this job."
-    ) from last_error
+        message = f"The swap failed, and no database was renamed: {first_line(error)}"
+        raise JobFailed(message, **NO_SWAP_COLUMNS) from error
 
 
 def drop_empty_previous(

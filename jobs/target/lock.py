@@ -32,7 +32,7 @@ from jobs.target import maintenance, sessions
 from jobs.target.sessions import MAINTENANCE_LOCK_KEY, SessionGroup
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session, as_login_role, backend_pid
-from pgbr.postgres.client.errors import ConnectionFailed, QueryFailed
+from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError, QueryFailed
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.util.backoff import blocked_job_delay, retry_during_handover
 
@@ -81,6 +81,7 @@ class TargetLock:
         self.name = name
         self.since = datetime.now(UTC)  # when the job was enqueued
         self.job_finished = False
+        self.control = JobControl()
         self.folder = folder
         self.application_name = f"pgbr/{job_id}"
         self.session: Session | None = None
@@ -90,6 +91,7 @@ class TargetLock:
         self._loss = ""
         self._killers: list[Callable[[], None]] = []
         self._mutex = threading.Lock()
+        self._probing = threading.RLock()
         self._done = threading.Event()
 
     @property
@@ -191,16 +193,36 @@ class TargetLock:
         self._probe()
         self.check()
 
+    def regain(self) -> None:
+        """Take the lock again if it was lost. It stays lost if that fails, as when another job has it now.
+
+        This is only for a job that has committed. Another job may have changed the target in between.
+        """
+        with self._probing:
+            self._probe()
+            if not self.lost:
+                return
+            previous = self.session, self.inside
+            self._close_sessions()
+            try:
+                self.session = self.inside = None
+                _acquire(self, self.control)
+                self.lost = False
+            except (HandBack, JobFailed, PgToolsError, Stopped):
+                self._close_sessions()
+                self.session, self.inside = previous
+
     def watch(self) -> None:
-        """Probe the lock's sessions every PROBE_SECONDS until the lock is lost or released."""
-        while not self.lost and not self._done.wait(PROBE_SECONDS):
+        """Probe the lock's sessions every PROBE_SECONDS until the lock is released."""
+        while not self._done.wait(PROBE_SECONDS):
             self._probe()
 
     def _probe(self) -> None:
-        with self._mutex:
-            held = [session for session in (self.session, self.inside) if session is not None]
-        if any(_is_broken(session) and self._is_lock_session(session) for session in held):
-            self._mark_lost()
+        with self._probing:
+            with self._mutex:
+                held = [session for session in (self.session, self.inside) if session is not None]
+            if not self.lost and any(_is_broken(one) and self._is_lock_session(one) for one in held):
+                self._mark_lost()
 
     def _mark_lost(self) -> None:
         where = f'"{self.name}" on {self.conninfo.host_label}'
@@ -235,6 +257,9 @@ class TargetLock:
     def close(self) -> None:
         self._done.set()
         self.session_group.close()
+        self._close_sessions()
+
+    def _close_sessions(self) -> None:
         for session in (self.session, self.inside):
             if session is not None:
                 session.close()
@@ -262,6 +287,7 @@ def lock_target(
     lock = TargetLock(conninfo, name, folder, job_id)
     lock.since = since
     lock.job_finished = job_finished
+    lock.control = control
     with ExitStack() as stack:
         stack.callback(lock.close)
         stack.enter_context(control.kill_on_stop(lock.session_group.stop))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,7 +13,8 @@ from psycopg import sql
 
 from jobs.runtime.errors import first_line
 from jobs.target import sessions
-from jobs.target.lock import find_database_oid
+from jobs.target.commit import WILL_CHECK, commit_at_target
+from jobs.target.lock import TargetLock, find_database_oid
 from jobs.target.sequence_handover import SequenceHandover
 from jobs.target.sessions import SessionFactory
 from pgbr.postgres.client.connection.session import Session
@@ -47,13 +48,16 @@ def swap_databases(
     open_another: SessionFactory,
     first: Callable[[], None] | None = None,
     sequences: SequenceHandover | None = None,
+    lock: TargetLock | None = None,
 ) -> None:
     """Rename several databases in one transaction, terminating the connections to them.
 
-    `session` must be connected to another database and be outside a transaction. Raises `SwapFailed`. If the
-    connection breaks, the psycopg error is raised, and the caller must check the OIDs to learn the outcome.
-    `first` is called in the transaction, before the renames. With `sequences`, the last database takes over
-    the positions of the first one's sequences.
+    `session` must be connected to another database and be outside a transaction. `first` is called in the
+    transaction, before the renames. With `sequences`, the last database takes over the positions of the first
+    one's sequences. Raises `SwapFailed` or `psycopg.Error`.
+
+    Pass the `lock` if the target is renamed. These errors then mean that nothing was renamed, and
+    `CommitUnknown` is raised if that is uncertain.
     """
     names = [rename.old for rename in renames]
     for attempt in range(1, MAX_ATTEMPTS + 1):
@@ -63,7 +67,7 @@ def swap_databases(
         ):
             _wait_for_blockers(names, blockers)
             try:
-                _rename_all(session, renames, first, sequences)
+                _rename_all(session, renames, first, sequences, lock)
             except BUSY_ERRORS as error:
                 if attempt == MAX_ATTEMPTS:
                     raise SwapFailed(_busy_message(names, blockers, first_line(error))) from error
@@ -93,9 +97,10 @@ def _rename_all(
     renames: Sequence[Rename],
     first: Callable[[], None] | None,
     sequences: SequenceHandover | None,
+    lock: TargetLock | None,
 ) -> None:
-    with session.transaction():
-        session.execute(SET_TIMEOUTS)
+    try:
+        session.execute(f"BEGIN; {SET_TIMEOUTS}")
         if first:
             first()
         for rename in renames:
@@ -103,12 +108,25 @@ def _rename_all(
                 sequences.advance_during(session, partial(_rename, session, rename))
             else:
                 _rename(session, rename)
+        if lock:
+            doubt = f'"{lock.name}" is either the previous database or the restored one. {WILL_CHECK}'
+            commit_at_target(lock, session, doubt, partial(_is_renamed, renames[-1]))
+        else:
+            session.commit()
+    except BaseException:
+        with suppress(psycopg.Error):
+            session.rollback()
+        raise
+
+
+def _is_renamed(rename: Rename, session: Session) -> bool:
+    return find_database_oid(session, rename.new) == rename.oid
 
 
 def _rename(session: Session, rename: Rename) -> None:
     session.execute(RENAME.format(sql.Identifier(rename.old), sql.Identifier(rename.new)))
     # Another session may have given this name to a different database since it was checked.
-    if find_database_oid(session, rename.new) != rename.oid:
+    if not _is_renamed(rename, session):
         raise SwapFailed(f'"{rename.old}" was renamed or replaced by another session. It was not changed.')
 
 

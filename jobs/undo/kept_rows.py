@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 
 import psycopg
 
@@ -17,17 +18,19 @@ from jobs.repair.engine.operations import journal_report, reverse_changes
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.repeats import refuse_repeat, repaired_before, restored_since
 from jobs.repair.engine.running import refuse_unrecorded
+from jobs.repair.engine.tables.errors import without_values
 from jobs.restore.tables.row_exchange import switch
 from jobs.runtime.acceptance import RisksNotAccepted
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.risk_log import RiskLog, RiskStop
 from jobs.target import sessions
+from jobs.target.commit import WILL_CHECK, CommitUnknown
 from jobs.target.lock import TargetLock
 from jobs.target.tables import crash_copy
 from jobs.target.tables import journal as tables_journal
 from jobs.target.tables.journal import Journal
-from jobs.target.tables.transaction import Transaction, translate_server_errors
+from jobs.target.tables.transaction import Transaction, has_journal, translate_server_errors
 from jobs.target.undo_state import (
     TargetJob,
     UndoAction,
@@ -38,6 +41,7 @@ from jobs.target.undo_state import (
 )
 from pgbr.postgres.restore.flags import RestoreFlags
 
+COMMIT_UNKNOWN = f"Either all of the rows were changed or none. {WILL_CHECK}"
 OPEN_DATABASES = """
 SELECT datname::text FROM pg_catalog.pg_database
 WHERE datname = ANY (%s::name[]) AND datallowconn AND pg_catalog.has_database_privilege(oid, 'CONNECT')
@@ -75,6 +79,12 @@ def switch_rows(
             set_swap_flag(row)
             try:
                 journal = _next_generation(transaction, journal, row, policy, control.risks)
+                flags = RestoreFlags.from_dict(row.flags)
+                evidence = partial(has_journal, flags, journal.name, row.kept_oid, journal.generation)
+                with without_values("The commit"):
+                    transaction.commit(lock, COMMIT_UNKNOWN, evidence)
+            except CommitUnknown:
+                raise
             except JobFailed as failure:
                 if not transaction.session.closed:
                     clear_swap_flag(row)
@@ -83,7 +93,6 @@ def switch_rows(
                 if isinstance(failure, RiskStop):
                     raise RisksNotAccepted(list(control.risks.found.values())) from failure
                 raise ServiceError(f"{failure} Nothing was changed.") from failure
-            transaction.commit()
             with suppress(psycopg.Error):  # The next Undo, Redo or drop removes them.
                 tables_journal.drop_superseded(transaction.session, journal)
     _sync_history(row, journal)
@@ -107,7 +116,7 @@ def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> bool:
             if journal is not None:
                 set_swap_flag(row)
                 tables_journal.drop(transaction.session, journal)
-                transaction.commit()
+                transaction.commit(lock, f"The kept rows may have been dropped. {WILL_CHECK}")
                 return True
     return False
 

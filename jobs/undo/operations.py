@@ -26,6 +26,7 @@ from jobs.connections.metadata_database import run_directly
 from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.kinds import REFRESH, REPAIRS
 from jobs.models import DeletedRepair, MigrationJob, QueuedJob, RestoreJob
+from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.policy import Policy
@@ -41,7 +42,8 @@ from jobs.runtime.interface import HandBack, JobFailed
 from jobs.runtime.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
 from jobs.runtime.risk_log import RiskLog
 from jobs.target import create, names, private
-from jobs.target.lock import TargetLock, find_database_oid, lock_target
+from jobs.target.commit import WILL_CHECK, CommitUnknown
+from jobs.target.lock import TargetLock, lock_target
 from jobs.target.protection import protection_reason
 from jobs.target.sequence_handover import SequenceHandover
 from jobs.target.swap import Rename, swap_databases
@@ -64,6 +66,7 @@ from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
+from pgbr.postgres.client.server_errors import exception_chain
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first
 
@@ -151,6 +154,8 @@ def _undo_or_redo(
 ) -> None:
     require_role(by, Role.OPERATOR)
     require_visible(row, by)
+    if row.kept_name is None and row.temporary_name and row.status == Status.FAILED and not row.held_name:
+        raise Conflict(f"It is not known yet whether job {row.pk} has changed its target. {WILL_CHECK}")
     if row.kept_name is None:
         raise ServiceError(f"Job {row.pk} has no previous database or rows, so there is nothing to undo.")
     if policy != Policy() and row.kind not in REPAIRS:
@@ -171,8 +176,12 @@ def _undo_or_redo(
                     _swap_names(lock, row, action, accepted)
                 finally:
                     _add_warnings(row, timescaledb.start_workers(lock))
-    except TimeLimitExceeded as error:
-        if not row.uses_undo_tables:
+    except ServiceError as error:
+        for cause in exception_chain(error):
+            if isinstance(cause, CommitUnknown):
+                record_action(by, action, row, target=row.target_name, outcome="unknown")
+                raise ServiceError(str(cause)) from error
+        if not (isinstance(error, TimeLimitExceeded) and row.uses_undo_tables):
             raise
         alternative = command(f"undo {row.pk}{' --redo' if action == 'redo' else ''}")
         raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{alternative}`.") from error
@@ -364,13 +373,10 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction, accepted: 
     if restore_options(row).get("advance_sequences"):
         sequences = SequenceHandover(lock, advances=True)
     try:
-        swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences)
+        swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences, lock)
     except psycopg.Error as error:
-        # The COMMIT may have succeeded even though its response was lost.
-        with lock.open_session() as another:
-            if find_database_oid(another, row.target_name) != kept_oid:
-                clear_swap_flag(row)
-                raise ServiceError(f"The swap failed, and nothing was changed: {error}") from error
+        clear_swap_flag(row)
+        raise ServiceError(f"The swap failed, and nothing was changed: {error}") from error
     record_swap(row, new_kept_name, target_oid, action)
     if sequences:
         _add_warnings(row, [f"{action.capitalize()}: {warning}" for warning in sequences.warnings])

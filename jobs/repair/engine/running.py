@@ -7,8 +7,6 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
-import psycopg
-
 from jobs.models.history import RestoreJob, WritingRow
 from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes
@@ -17,24 +15,22 @@ from jobs.repair.engine.operations import journal_report, prepare_changes
 from jobs.repair.engine.planning.policy import Policy
 from jobs.repair.engine.previewing import preview_changes
 from jobs.repair.engine.repeats import refuse_applied
-from jobs.repair.engine.tables.errors import error_without_values
+from jobs.repair.engine.tables.errors import without_values
 from jobs.restore.tables.in_place_restore import UNCHANGED, find_committed, undo_columns
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed
 from jobs.target import sessions
+from jobs.target.commit import WILL_CHECK, CommitUnknown, commit_at_target
 from jobs.target.destination import save_history
 from jobs.target.lock import TargetLock
-from jobs.target.tables.transaction import LockTimeout
+from jobs.target.tables.transaction import LockTimeout, has_journal
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
 
 LOCK_ADVICE = "Try again when that session has finished, or raise `--lock-timeout`."
-COMMIT_UNKNOWN = (
-    "The connection was lost during COMMIT, so the rows are either fully repaired or unchanged. pgbr checks "
-    "this as soon as the server is reachable and updates this job."
-)
+COMMIT_UNKNOWN = f"The rows are either fully repaired or unchanged. {WILL_CHECK}"
 
 
 class AppliedRepair(NamedTuple):
@@ -71,10 +67,8 @@ def apply_repair(
             lock.confirm()
         if oid is None:
             return AppliedRepair({"temporary_name": None}, report)
-        try:
-            session.execute("COMMIT")
-        except psycopg.Error as error:
-            raise FailedAtTarget(f"{COMMIT_UNKNOWN} ({error_without_values(error)})") from None
+        with _unchanged_on_failure(lock, control), without_values("The commit"):
+            commit_at_target(lock, session, COMMIT_UNKNOWN, partial(has_journal, flags, name, oid, 0))
     return AppliedRepair(undo_columns(name, oid, flags), report)
 
 
@@ -109,6 +103,8 @@ def _unchanged_on_failure(lock: TargetLock, control: JobControl) -> Iterator[Non
     try:
         with as_job_failure(control, lock.conninfo.secrets):
             yield
+    except CommitUnknown:
+        raise
     except HasConflicts as conflicts:
         conflicts.values["temporary_name"] = None
         raise

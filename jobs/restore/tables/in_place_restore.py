@@ -33,12 +33,19 @@ from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
 from jobs.runtime.risk_log import RiskStop
 from jobs.target import sessions
+from jobs.target.commit import WILL_CHECK, CommitUnknown
 from jobs.target.destination import save_history
 from jobs.target.lock import TargetLock
 from jobs.target.tables import journal
 from jobs.target.tables.foreign_keys import ForeignKeyConflict
 from jobs.target.tables.journal import Journal, Step, create_schema
-from jobs.target.tables.transaction import LockTimeout, Transaction, begin, translate_server_errors
+from jobs.target.tables.transaction import (
+    LockTimeout,
+    Transaction,
+    begin,
+    has_journal,
+    translate_server_errors,
+)
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
@@ -62,10 +69,7 @@ UNCHANGED = "Nothing was changed."
 COMMITTED_BEFORE = (
     "The worker stopped right after the restore was committed. Another worker completed the job."
 )
-COMMIT_UNKNOWN = (
-    "The connection was lost during COMMIT, so the tables are either fully restored or unchanged. pgbr "
-    "checks this as soon as the server is reachable and updates this job."
-)
+COMMIT_UNKNOWN = f"The tables are either fully restored or unchanged. {WILL_CHECK}"
 
 
 def stage_tables(
@@ -170,11 +174,20 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
     try:
         with control.kill_on_stop(cancel), lock.kill_on_loss(cancel):
             transaction, switched = _prepare_commit(job, session, plan, archive, loader)
+            evidence = partial(has_journal, loader.flags, switched.journal.name, switched.oid, 0)
             try:
-                transaction.commit()
+                transaction.commit(lock, COMMIT_UNKNOWN, evidence)
+            except CommitUnknown as unknown:
+                unknown.values["log"] = loader.log
+                raise
             except psycopg.Error as error:
-                message = f"{COMMIT_UNKNOWN} ({format_server_error(error)})"
-                raise FailedAtTarget(message, log=loader.log) from error
+                control.check()
+                message = f"The commit failed: {format_server_error(error).rstrip('.')}. {UNCHANGED}"
+                raise FailedAtTarget(message, log=loader.log, temporary_name=None) from error
+            if session.closed:
+                session = lock.open_session(lock.name)
+                begin(session, loader.flags)  # Its settings and role outlast the transaction.
+                session.commit()
             if loader.flags.skip_unavailable_owners:  # The restore is committed, so it is too late to stop.
                 owners = Owners(loader.flags.without_selection, loader.mode, lambda: None)
                 loader.warnings += owners.assign(session, plan.recreated, frozenset())

@@ -10,7 +10,9 @@ import psycopg
 from psycopg import sql
 
 from jobs.runtime.interface import JobFailed
-from jobs.target.tables import foreign_keys
+from jobs.target.commit import Evidence, commit_at_target
+from jobs.target.lock import TargetLock
+from jobs.target.tables import foreign_keys, journal
 from jobs.target.text_formats import MONETARY, set_for_session
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.script import default_privileges
@@ -86,8 +88,16 @@ class Transaction:
         self.run([script], rewrite)
         default_privileges.resume(self.session, removed)
 
-    def commit(self) -> None:
-        self.session.execute("COMMIT")
+    def commit(self, lock: TargetLock, doubt: str, evidence: Evidence | None = None) -> None:
+        """Call `commit_at_target`."""
+        commit_at_target(lock, self.session, doubt, evidence)
+
+
+def has_journal(flags: RestoreFlags, name: str, oid: int | None, generation: int, session: Session) -> bool:
+    """Return whether a job's journal has reached a generation. This leaves a transaction open."""
+    begin(session, flags)
+    found = journal.find(session, name, oid)
+    return found is not None and found.journal.generation >= generation
 
 
 @contextmanager

@@ -93,6 +93,11 @@ class RestoreErrors:
         errors = "1 error" if self.count == 1 else f"{self.count:,} errors"
         return f"{errors}. First error: {self.first[0]}" if self.first else errors
 
+    @property
+    def is_commit_unanswered(self) -> bool:
+        """Return whether the first error is that the server did not reply to the COMMIT."""
+        return self.count > 0 and not self.rolled_back
+
     def _begin(self, text: str, *, is_private: bool = False) -> None:
         self.complete = False
         if self.count and WORKER_LOST.match(text):  # a consequence of the earlier error

@@ -6,23 +6,26 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import Any
 from uuid import UUID
 
 import pytest
 
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
-from jobs.models import BackupCopy, MigrationJob
+from jobs.models import BackupCopy, MigrationJob, RestoreJob
 from jobs.queue.cancel import cancel
 from jobs.queue.reap import reap_dead_worker
 from jobs.restore.loader import ArchiveLoader
 from jobs.runtime.control import Stop, Stopped
 from jobs.runtime.interface import JobFailed
+from jobs.target import commit
 from tests import servers
 from tests.jobs.backup.conftest import Source
 from tests.jobs.catalog.copier.conftest import file_of
 from tests.jobs.migrate.moves import before
 from tests.jobs.restore.conftest import Restores, number
 from tests.proxy import Proxy
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -31,27 +34,70 @@ DATA_ONLY = {"data_only": True}
 ANALYZE = "restore.apply._analyze"  # comes after the COMMIT, and may take an hour
 
 
-@pytest.mark.parametrize(
-    ("format_", "unanswered", "said"),
-    [
-        ("custom", b"COMMIT\0", "unknown whether"),
-        ("directory", b"COMMIT\0", "unknown whether"),
-        ("plain", b"COMMIT\0", "unknown whether"),
-        ("custom", b"WHERE n.nspname <> 'pg_toast'", "was already committed"),
-    ],
-)
-def test_restore_that_loses_its_connection_at_or_after_commit_reports_no_rollback(
-    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch,
-    format_: str, unanswered: bytes, said: str,
-) -> None:  # fmt: skip
+class PatientProxy(Proxy):
+    """Holds back pg_restore's COMMIT until `is_ready`, and loses it unless it `arrives`."""
+
+    is_ready: Callable[[], object] = staticmethod(lambda: True)
+    arrives = True
+
+    def _upwards(self, pair: Any, data: bytes) -> bool:
+        if b"COMMIT\0" in data:
+            until(self.is_ready, "pgbr knows the transaction")
+            if not self.arrives:
+                return False
+        return super()._upwards(pair, data)
+
+
+def restore_with_loss(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, format_: str, unanswered: bytes,
+    *, waits: bool = False, arrives: bool = True,
+) -> tuple[RestoreJob, int]:  # fmt: skip
+    """Restore into an empty database. Return the job, and the number of restored tables named orders."""
     server, backup = shop.server, restores.backups.take(shop.url, {"format": format_})
     name = restores.target(server)
-    with Proxy(("127.0.0.1", server.port)) as proxy:
+    with PatientProxy(("127.0.0.1", server.port)) as proxy:
+
+        def prepare(loader: ArchiveLoader, *_: object) -> None:
+            proxy.arrives = arrives
+            if arrives:
+                proxy.lose_answer(unanswered)
+            if waits:
+                proxy.is_ready = lambda: loader._transaction._sent
+
         url = server.url(name, servers.RESTORER).replace(f":{server.port}/", f":{proxy.port}/")
         job_id = restores.order(restores.backups.register(url), backup, "empty", name)
-        before(monkeypatch, ArchiveLoader, "begin", lambda *_: proxy.lose_answer(unanswered))
+        before(monkeypatch, ArchiveLoader, "begin", prepare)
         row = restores.finish(job_id)
-    assert number(server, name, "SELECT count(*) FROM orders") == 50, row.error
+    return row, number(server, name, "SELECT count(*) FROM pg_tables WHERE tablename = 'orders'")
+
+
+@pytest.mark.parametrize("format_", ["custom", "directory", "plain"])
+def test_restore_completes_although_the_reply_to_its_commit_is_lost(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, format_: str
+) -> None:
+    row, _ = restore_with_loss(restores, shop, monkeypatch, format_, b"COMMIT\0", waits=format_ != "plain")
+    assert row.status == "completed", row.error
+    assert number(shop.server, row.target_name, "SELECT count(*) FROM orders") == 50
+
+
+def test_restore_whose_commit_never_arrives_is_reported_as_rolled_back(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    row, tables = restore_with_loss(restores, shop, monkeypatch, "custom", b"", waits=True, arrives=False)
+    assert tables == 0
+    assert (row.error or "").endswith("was rolled back. The target is unchanged.")
+
+
+@pytest.mark.parametrize(
+    ("unanswered", "said"),
+    [(b"COMMIT\0", "unknown whether"), (b"WHERE n.nspname <> 'pg_toast'", "was already committed")],
+)
+def test_restore_that_loses_its_connection_at_or_after_an_unseen_commit_reports_no_rollback(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, unanswered: bytes, said: str
+) -> None:
+    monkeypatch.setattr(commit, "FIRST_POLL_SECONDS", 3600)
+    row, tables = restore_with_loss(restores, shop, monkeypatch, "custom", unanswered)
+    assert tables == 1, row.error
     assert row.status == "failed"
     assert said in (row.error or "")
     assert "rolled back" not in (row.error or "")

@@ -23,7 +23,7 @@ def test_stale_worker_does_not_delete_the_backup_file_that_its_successor_just_wr
     ("way", "late", "successor"),
     [
         ("backup", "databases.source.inspect_source", "connections.metadata_database.reject_own_database"),
-        ("replace", "target.lock.lock_target", "target.destination._promote"),
+        ("replace", "target.lock.lock_target", "target.destination.promote"),
         ("migrate", "databases.source.inspect_source", "connections.metadata_database.reject_own_database"),
     ],
 )
@@ -37,7 +37,7 @@ def test_stale_worker_does_not_terminate_its_successors_sessions(
     ("way", "late"),
     [
         ("clean", "restore.apply._load_and_promote"),
-        ("clean", "restore.loader._write_chunk"),
+        ("clean", "restore.feeding._write_chunk"),
         ("clean-staged", "restore.loader.ArchiveLoader._pg_restore"),
         ("migrate-clean", "restore.apply._load_and_promote"),
     ],

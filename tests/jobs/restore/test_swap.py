@@ -15,7 +15,7 @@ from psycopg import sql
 
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
 from jobs.services import ServiceError
-from jobs.target import create, destination, maintenance, swap
+from jobs.target import commit, create, destination, maintenance, swap
 from jobs.target.lock import TargetLock
 from jobs.target.names import is_temporary_name, temporary_database_name
 from jobs.undo.operations import delete_job, drop_expired, undo
@@ -134,7 +134,7 @@ def test_replace_completes_when_the_reply_to_the_swaps_commit_is_lost(
 def test_unknown_swap_outcome_is_reconciled_once_the_server_is_reachable_again(
     restores: Restores, backup: BackupJob, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(destination, "SWAP_CHECK_ATTEMPTS", 1)
+    monkeypatch.setattr(commit, "CONNECT_ATTEMPTS", 1)
     server = servers.get(17)
     name = restores.target(server, OLD)
 

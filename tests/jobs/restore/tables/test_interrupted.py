@@ -5,15 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
-import psycopg
 import pytest
 
 from dashboard.wiring.handlers import KindProcessor
 from jobs import services
 from jobs.models import RestoreJob
 from jobs.queue.claim import claim
+from jobs.restore.tables.in_place_restore import COMMIT_UNKNOWN
 from jobs.runtime.control import Stop, Stopped
+from jobs.target.commit import CommitUnknown
 from jobs.target.tables.transaction import Transaction
 from jobs.undo import reconcile
 from jobs.worker.runner import JobRun
@@ -94,8 +96,8 @@ def test_cancelled_in_place_table_restore_changes_nothing(live: Live) -> None:
 def failing_after_commit(monkeypatch: pytest.MonkeyPatch, error: Exception) -> Iterator[None]:
     commit = Transaction.commit
 
-    def commit_and_fail(transaction: Transaction) -> None:
-        commit(transaction)
+    def commit_and_fail(transaction: Transaction, *arguments: Any) -> None:
+        commit(transaction, *arguments)
         raise error
 
     with monkeypatch.context() as patch:
@@ -122,7 +124,7 @@ def test_a_restore_that_is_requeued_after_its_commit_is_not_repeated(
 def test_table_restore_whose_commit_response_was_lost_is_reconciled_and_can_be_undone(
     live: Live, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with failing_after_commit(monkeypatch, psycopg.OperationalError("server closed the connection")):
+    with failing_after_commit(monkeypatch, CommitUnknown(COMMIT_UNKNOWN)):
         row = live.attempt("--table=orders")
     assert "either fully restored or unchanged" in (row.error or "")
 
