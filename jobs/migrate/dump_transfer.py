@@ -326,7 +326,8 @@ class _ReplayableStream:
         self.at_eof = False
 
     def read(self, count: int) -> bytes:
-        while len(self._buffer) < self._position + count and not self.at_eof:
+        """Return up to `count` bytes. Waiting for more would keep pg_restore from starting."""
+        if self._position == len(self._buffer) and not self.at_eof:
             chunk = next(self._chunks, b"")
             self._buffer += chunk
             self.at_eof = not chunk

@@ -16,9 +16,10 @@ from pgbr.postgres.restore.flags import RestoreFlags
 
 # Below this size, starting more tools costs more than it saves. `--jobs` overrides it.
 MIN_BYTES = 64 << 20
-MAX_MOVED_TABLES = 256  # Each is an argument of two pg_dump commands, and a query in both.
+MAX_MOVED_TABLES = 256  # Each is named in the arguments of two pg_dump commands.
 BUILT_IN_PARALLEL = frozenset({"INDEX", "INDEX ATTACH", "CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
 PRIVILEGES = frozenset({"ACL", "ACL LANGUAGE", "DEFAULT ACL"})
+GET_NO_OWNER = frozenset({"DATABASE", "DATABASE PROPERTIES", "COMMENT"})  # pgbr creates the database.
 REFRESH = "MATERIALIZED VIEW DATA"
 
 
@@ -51,7 +52,7 @@ class SourceTable:
     @property
     def sql(self) -> bytes:
         """Return the quoted name, which is also a pg_dump pattern that matches only this table."""
-        return b".".join(b'"%b"' % part.replace(b'"', b'""') for part in (self.schema, self.name))
+        return quote_name(self.schema) + b"." + quote_name(self.name)
 
     def weight(self, weights: Mapping[str, int]) -> int:
         return max(weights.get(self.label, 0), MIN_WEIGHT)
@@ -73,6 +74,10 @@ class Steps:
     indexes: list[int] = field(default_factory=list)
     rest: list[int] = field(default_factory=list)
     refreshes: list[int] = field(default_factory=list)
+
+
+def quote_name(name: bytes) -> bytes:
+    return b'"%b"' % name.replace(b'"', b'""')
 
 
 def require_parallel_options(dump: DumpFlags, restore: RestoreFlags, plan: RestorePlan) -> None:
@@ -161,6 +166,18 @@ def split_entries(toc: Toc, listed: Collection[int]) -> Steps:
             late.add(entry.dump_id)
         step.extend(toc.unfold([entry.dump_id]))
     return steps
+
+
+def are_owned_by(toc: Toc, ids: Collection[int], role: str) -> bool:
+    """Return whether the objects of these entries have their owners as soon as `role` has created them."""
+    chosen = set(ids)
+    for entry in toc.entries:
+        if entry.dump_id not in chosen or entry.kind in GET_NO_OWNER:
+            continue
+        already_exists = (entry.kind, entry.name) == ("SCHEMA", "public")
+        if already_exists or entry.folded or entry.owner not in ("", role):
+            return False
+    return True
 
 
 def created_tables(main: Toc, listed: Collection[int]) -> set[RelationKey]:

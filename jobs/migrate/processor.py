@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import cache, partial
@@ -35,7 +36,7 @@ from jobs.runtime.lock_watch import WatchedServer, watch_locks
 from jobs.runtime.payload import missing_database_message, parse_uuid
 from jobs.runtime.progress_writer import report_progress
 from jobs.target.create import DatabaseProperties
-from jobs.target.destination import DestinationSpec, save_history
+from jobs.target.destination import Destination, DestinationSpec, save_history
 from jobs.target.lock import TargetLock, lock_target
 from jobs.target.sequence_handover import SequenceHandover
 from pgbr.crypto.fernet import CannotDecrypt
@@ -99,16 +100,31 @@ class MigrationProcessor:
             yield _with_writes(outcome, request.row, observer)
 
 
-def _save_baseline(job: Job, request: MigrationRequest, lock: TargetLock, observer: Observer) -> None:
-    """Record the source's state before the copy, where a worker that resumes the job can find it."""
-    request.row.baseline = Baseline(
-        source=address_of(request.source),
-        target=address_of(request.target.replace_database(request.target_name)),
-        target_identifier=system_identifier(lock.any_session),
-        target_oid=lock.database_oid(request.target_name),
-        state=observer.observe(),
-    )
-    save_history(job, observer.control, baseline=request.row.baseline)
+@contextmanager
+def _observing(
+    job: Job, request: MigrationRequest, lock: TargetLock, observer: Observer
+) -> Iterator[Callable[[], None]]:
+    """Start to read the source's state, and yield the step that records it. That must precede the dump.
+
+    The target is prepared meanwhile. A worker that resumes the job finds the state in the history row.
+    """
+    with ThreadPoolExecutor(1) as pool:
+        state = pool.submit(observer.observe)
+        target_identifier = system_identifier(lock.any_session)
+        target_oid = lock.database_oid(request.target_name)
+
+        @cache
+        def save_baseline() -> None:
+            request.row.baseline = Baseline(
+                source=address_of(request.source),
+                target=address_of(request.target.replace_database(request.target_name)),
+                target_identifier=target_identifier,
+                target_oid=target_oid,
+                state=state.result(),
+            )
+            save_history(job, observer.control, baseline=request.row.baseline)
+
+        yield save_baseline
 
 
 def _with_writes(outcome: Outcome, row: MigrationJob, observer: Observer) -> Outcome:
@@ -160,15 +176,19 @@ def _run_migration(
         loader = ArchiveLoader(contents, preflight.flags, request.mode, preflight.plan, lock, control, None)
         loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
         pipe.attach(loader, preflight)
-        _save_baseline(job, request, lock, observer)
         transfer = Transfer(pipe, loader, preflight, request.restore.jobs)
         access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)
-        with _transfer(job, request.row, transfer, access) as outcome:
+        with (
+            _observing(job, request, lock, observer) as before_dump,
+            _transfer(job, request.row, transfer, access, before_dump) as outcome,
+        ):
             yield outcome
 
 
 @contextmanager
-def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAccess) -> Iterator[Outcome]:
+def _transfer(
+    job: Job, row: MigrationJob, transfer: Transfer, access: SourceAccess, before_dump: Callable[[], None]
+) -> Iterator[Outcome]:
     """Dump the source, restore it into the target and yield the outcome, reporting progress meanwhile."""
     pipe, loader = transfer.pipe, transfer.loader
     facts, flags = pipe.source.facts, loader.flags
@@ -182,11 +202,18 @@ def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAcc
     if loader.mode == "replace":
         sequences = SequenceHandover(loader.lock, advances=bool(flags.advance_sequences))
         spec = replace(spec, sequences=sequences, incomplete_tables=transfer.preflight.incomplete_tables)
+
+    def load(destination: Destination) -> None:
+        before_dump()
+        transfer.run(destination)
+
     with report_progress(job, loader.control, transfer), ExitStack() as stack:
         with note_target_unchanged(row, loader.control):
+            if pipe.staged:
+                before_dump()
             pipe.stage()
         try:
-            outcome = stack.enter_context(apply_restore(job, row, spec, loader, transfer.run, access))
+            outcome = stack.enter_context(apply_restore(job, row, spec, loader, load, access))
         except JobFailed as failure:
             failure.values["log"] = "\n".join(filter(None, (transfer.method, loader.log)))
             raise

@@ -171,8 +171,8 @@ def _lock_and_export(
 ) -> tuple[str, list[SourceTable]] | None:
     """Return a snapshot's id and its tables, or None if some of them were not locked before it was taken."""
     # Neither SET nor LOCK takes the transaction's snapshot. The first SELECT does.
-    session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-    session.execute(f"SET LOCAL lock_timeout = {flags.lock_wait_timeout * 1000:d}")
+    lock_timeout = f"SET LOCAL lock_timeout = {flags.lock_wait_timeout * 1000:d}"
+    session.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock_timeout}")
     allow_any_names(session)
     if tables:
         try:

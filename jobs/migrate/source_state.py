@@ -17,6 +17,7 @@ from pgbr.postgres.client.connection.session import (
     decode_name,
     name_bytes,
     read_only_transaction,
+    read_rows,
 )
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.dump.flags import DumpFlags
@@ -104,9 +105,8 @@ class SourceState(TypedDict):
 def read_state(session: Session, scan_bytes: int) -> SourceState:
     """Summarize a database, reading its smallest tables up to `scan_bytes` in total. Raise `QueryFailed`."""
     # Locks are read before rows, so that a transaction that commits meanwhile shows in one of them.
-    with read_only_transaction(session, lock_seconds=1):
-        oid, is_standby, first, replication = session.execute(SERVER).fetchall()[0]
-        rows = session.execute(RELATIONS, []).fetchall()
+    ((oid, is_standby, first, replication),) = read_rows(session, SERVER, lock_seconds=1)
+    rows = read_rows(session, RELATIONS, [], lock_seconds=1)
     relations: dict[str, Relation] = {}
     queries, open_writes = [], []
     for key, name, quoted, is_sequence, file, size, counter, is_readable, is_open in rows:
@@ -125,10 +125,9 @@ def read_state(session: Session, scan_bytes: int) -> SourceState:
             summary = "last_value || ' ' || is_called" if is_sequence else ROW_VERSIONS
             queries.append(f"SELECT {int(key)}, {summary} FROM ONLY ".encode() + quoted)  # noqa: S608
     _read_contents(session, queries, relations)
-    with read_only_transaction(session, lock_seconds=1):
-        definitions = _read_definitions(session)
-        sessions = session.execute(OTHER_SESSIONS).fetchall()[0][0]
-        _, _, last, _ = session.execute(SERVER).fetchall()[0]
+    definitions = _read_definitions(session)
+    ((sessions,),) = read_rows(session, OTHER_SESSIONS, lock_seconds=1)
+    ((_, _, last, _),) = read_rows(session, SERVER, lock_seconds=1)
     return SourceState(
         identity=f"{system_identifier(session)} {oid}",
         is_standby=is_standby,
@@ -143,12 +142,12 @@ def read_state(session: Session, scan_bytes: int) -> SourceState:
 
 def _read_contents(session: Session, queries: list[bytes], relations: dict[str, Relation]) -> None:
     deadline = time.monotonic() + SCAN_SECONDS
+    limit = f"SET LOCAL statement_timeout = '{SCAN_SECONDS:.0f}s'"
     for start in range(0, len(queries), BATCH):
         if time.monotonic() > deadline:
             return
         # A table may have been locked or dropped since it was listed.
-        with suppress(QueryFailed), read_only_transaction(session, lock_seconds=1):
-            session.execute(f"SET LOCAL statement_timeout = '{SCAN_SECONDS:.0f}s'")
+        with suppress(QueryFailed), read_only_transaction(session, lock_seconds=1, setup=limit):
             allow_any_names(session)
             for oid, content in session.execute(b" UNION ALL ".join(queries[start : start + BATCH])):
                 relations[str(oid)]["content"] = decode_name(content)
@@ -161,6 +160,7 @@ def _read_definitions(session: Session) -> str:
     }
     rows = " UNION ALL ".join(
         f"SELECT xmin FROM pg_catalog.{quote_identifier(name)} WHERE {permanent.get(name, 'true')}"  # noqa: S608
-        for (name,) in session.execute(CATALOGS)
+        for (name,) in read_rows(session, CATALOGS, lock_seconds=1)
     )
-    return str(session.execute(f"SELECT {ROW_VERSIONS} FROM ({rows}) AS every").fetchall()[0][0])  # noqa: S608
+    query = f"SELECT {ROW_VERSIONS} FROM ({rows}) AS every"  # noqa: S608
+    return str(read_rows(session, query, lock_seconds=1)[0][0])

@@ -10,6 +10,7 @@ only means falling back to a single pipe. The target is always a temporary datab
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack
@@ -20,18 +21,21 @@ from typing import Any, TypeVar
 
 from jobs.migrate import binary_copy, parallel_plan
 from jobs.migrate.binary_copy import BinaryStream
+from jobs.migrate.distance import is_bound_by_latency
 from jobs.migrate.dump_transfer import DumpPipe
-from jobs.migrate.parallel_plan import SourceTable, Steps, UseSinglePipe
+from jobs.migrate.parallel_plan import SourceTable, Steps, UseSinglePipe, quote_name
 from jobs.migrate.snapshot import SharedSnapshot, share_snapshot
 from jobs.migrate.stream import Stream
 from jobs.models import MigrationJob
-from jobs.restore.loader import ArchiveLoader, feed_stdin
+from jobs.restore.feeding import feed_stdin
+from jobs.restore.loader import ArchiveLoader
 from jobs.restore.prepare import PreflightResult, write_list_file
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from jobs.target.destination import Destination
 from jobs.target.session_defaults import with_options
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import fetch_value
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.client.programs.process import BoundedLog, ToolProcess, spawn
 from pgbr.postgres.dump.flags import DumpFlags
@@ -188,7 +192,8 @@ class Transfer:
         if self.requested == 1:
             raise UseSinglePipe("one job was requested")
         parallel_plan.require_parallel_options(self.pipe.flags, self.loader.flags, plan)
-        if not self.requested and source.bytes < parallel_plan.MIN_BYTES:
+        is_small = not self.requested and source.bytes < parallel_plan.MIN_BYTES
+        if is_small and not is_bound_by_latency(self.pipe, self.loader.lock.any_session):
             raise UseSinglePipe("the database is small")
         if plan.tuning.pooled:
             raise UseSinglePipe("the target is behind a pooler, which may have too few connections")
@@ -214,7 +219,7 @@ class Transfer:
                 archive.write_bytes(self._streams[0].toc_bytes())
                 listed = self._select_entries(target, main)
                 steps = parallel_plan.split_entries(main, listed)
-                definitions = self._part(main, steps.definitions)
+                definitions = self._definitions_part(main, steps.definitions)
                 self._supervise(shared, [partial(definitions.load, target, archive)])
                 self._supervise(shared, self._row_loads(target, main, extra, steps, listed))
                 shared.check()  # The locks were held until the last row was read.
@@ -227,6 +232,14 @@ class Transfer:
             raise
         finally:
             self._collect_logs()
+
+    def _definitions_part(self, toc: Toc, ids: Sequence[int]) -> PartLoader:
+        """Return the loader of the definitions. It sends no ALTER ... OWNER if none would change anything."""
+        part = self._part(toc, ids)
+        role = part.flags.role or fetch_value(part.lock.any_session, "SELECT current_user")
+        if part.flags.restores_owners and parallel_plan.are_owned_by(toc, ids, role):
+            part.flags = replace(part.flags, no_owner=True, role=role)
+        return part
 
     def _row_loads(
         self, target: Conninfo, main: Toc, extra: Sequence[Toc], steps: Steps, listed: set[int]
@@ -397,7 +410,11 @@ def _rows_progress(streams: Sequence[Stream | BinaryStream]) -> tuple[float, str
 
 
 def _patterns(tables: Sequence[SourceTable]) -> tuple[str, ...]:
-    return tuple(os.fsdecode(table.sql) for table in tables)
+    """Return one pg_dump pattern for the tables of each schema, because each takes three round trips."""
+    names: dict[bytes, list[bytes]] = defaultdict(list)
+    for table in tables:
+        names[table.schema].append(quote_name(table.name))
+    return tuple(os.fsdecode(b"%b.(%b)" % (quote_name(schema), b"|".join(names[schema]))) for schema in names)
 
 
 def _join_logs(logs: Sequence[str]) -> str:
