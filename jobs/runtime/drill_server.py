@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from jobs.runtime import full_disk
 from jobs.runtime.programs import provide_locales, temporary_server_programs
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.servers import postmaster
@@ -21,7 +22,13 @@ from pgbr.postgres.servers.cluster import Cluster
 from pgbr.postgres.servers.cluster import accepts_connections as cluster_accepts
 from pgbr.postgres.servers.extensions import Programs
 from pgbr.postgres.servers.free_port import free_port
-from pgbr.postgres.servers.os_user import Account, account_by_uid, grant_traversal, server_account
+from pgbr.postgres.servers.os_user import (
+    Account,
+    LocalServerError,
+    account_by_uid,
+    grant_traversal,
+    server_account,
+)
 from pgbr.postgres.versions import OLDEST_MAJOR
 
 SERVER_DIRECTORY = "server"
@@ -87,8 +94,13 @@ def run_server(
     # A dump names the source's roles, such as postgres. None of them may be this server's superuser.
     name, password = f"pgbr_admin_{secrets.token_hex(8)}", secrets.token_urlsafe(24)
     try:
-        cluster.init(name, password, settings=settings)
-        cluster.start(free_port())
+        try:
+            cluster.init(name, password, settings=settings)
+            cluster.start(free_port())
+        except (LocalServerError, OSError) as error:
+            if full_disk.is_nearly_full():  # The server cannot write the reason to its log either.
+                raise LocalServerError(full_disk.message()) from error
+            raise
         superuser = Conninfo(str(cluster.run), str(cluster.port), name, "postgres", password, trusted=True)
         yield DrillServer(superuser, programs, missing_locales)
     finally:

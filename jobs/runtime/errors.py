@@ -7,9 +7,9 @@ from contextlib import contextmanager
 
 import psycopg
 
-from jobs.runtime import scratch
+from jobs.runtime import full_disk, scratch
 from jobs.runtime.control import JobControl
-from jobs.runtime.interface import JobFailed
+from jobs.runtime.interface import JobFailed, ScratchFull
 from pgbr.postgres.client.error_messages import format_query_error
 from pgbr.postgres.client.errors import PgToolsError, ToolFailed
 from pgbr.postgres.client.mask import mask_secrets
@@ -45,6 +45,8 @@ def _convert_errors(control: JobControl, secrets: tuple[str, ...]) -> Iterator[N
             yield
     except (PgToolsError, StoreError) as error:
         control.check()
+        if isinstance(error, ToolFailed) and full_disk.is_cause_of(error):
+            raise ScratchFull(f"{error}{scratch.limit_note()}") from error
         raise JobFailed(str(error)) from error
     except psycopg.Error as error:
         control.check()

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from django.conf import settings
 
-from jobs.runtime import drill_server
+from jobs.runtime import drill_server, full_disk
 from pgbr.postgres.client.connection.tunnel import tunnel_scope
 from pgbr.util.disk import free_bytes_within
 from pgbr.util.text import format_limit
@@ -64,7 +64,11 @@ def free_bytes(path: Path) -> int:
 
 
 def limit_note() -> str:
-    """Return a sentence to append to a message about disk space, or "" without PGBR_HOME_MAX_BYTES."""
+    """Return the sentences that name the directory and its settings, to append to a message about space."""
+    return f" The temporary directory is {settings.SCRATCH_FOLDER}. {full_disk.SETTING}{_home_limit()}"
+
+
+def _home_limit() -> str:
     if not settings.PGBR_HOME_MAX_BYTES:
         return ""
     return (
@@ -93,7 +97,7 @@ def guard_free_space(path: Path, kill: Callable[[], object]) -> Iterator[None]:
         try:
             yield
         except Exception as error:
-            if full.is_set():
+            if full.is_set() or full_disk.is_cause_of(error):
                 raise DiskFull(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
             raise
 
@@ -115,10 +119,7 @@ def error_message(error: OSError) -> str:
                 f"{path} cannot be used: {error.strerror or error}. Check the permissions and the free space "
                 f"of {path.parent} for the account that runs pgbr."
             )
-    return (
-        f"The temporary directory {settings.SCRATCH_FOLDER} cannot be used: {error.strerror or error}. "
-        f"Check that it has free space and is owned by the account that runs the worker.{limit_note()}"
-    )
+    return f"{full_disk.message(error.strerror or error)}{_home_limit()}"
 
 
 def _remove_orphan(path: Path) -> int:

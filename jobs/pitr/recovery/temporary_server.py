@@ -24,7 +24,7 @@ from jobs.models.pitr import PitrServer
 from jobs.pitr.recovery import settings
 from jobs.pitr.recovery.idleness import IdleWatch
 from jobs.pitr.recovery.partial_recovery import Part
-from jobs.runtime import drill_server
+from jobs.runtime import drill_server, full_disk
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import provide_locales, recovery_programs
@@ -76,7 +76,7 @@ class TemporaryServer:
     The constructor installs the programs if necessary, and may raise `LocalServerError` or `JobFailed`.
     `chosen_settings` are the superuser's. `source_settings` are from `settings_of_source`, once configured.
     With `part`, only a part of the base backup is unpacked. `replay_tools` replace the usual programs while
-    the server is `replaying`.
+    the server is `replaying`. Set `is_kept` if its files will stay on this disk, and so must be synced.
     """
 
     def __init__(
@@ -88,7 +88,8 @@ class TemporaryServer:
         part: Part | None = None,
     ) -> None:
         self.part, on_line = part, partial(part.watch, on_line) if part else on_line
-        self.source, self.major, self._control, self._on_line = source, source.major or 0, control, on_line
+        self.source, self.major, self._control, self._log = source, source.major or 0, control, on_line
+        self.ran_out_of_space = self.is_kept = False
         try:
             self.chosen_settings = settings.validate_recovery_settings(source.recovery_settings)
         except ServiceError as error:
@@ -117,6 +118,10 @@ class TemporaryServer:
     @property
     def tools(self) -> ServerTools:
         return self.programs.tools
+
+    def _on_line(self, line: str) -> None:
+        self.ran_out_of_space |= bool(full_disk.NO_SPACE.search(line))
+        self._log(line)
 
     def hand_over(self, path: Path) -> None:
         """Give a file or a directory tree to the server's account."""
