@@ -118,18 +118,23 @@ class Combiner:
         *,
         spare_bytes: int = 0,
         on_progress: Callable[[int], None] = lambda _: None,
+        on_file: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """Write the files that are not there yet, if the disk has space for them and for `spare_bytes`."""
+        """Write the files that are not there yet, if the disk has space for them and for `spare_bytes`.
+
+        `on_file` is called with the path of each file once it is complete.
+        """
         names, needed, self._done = set(names) - self._written, spare_bytes, 0
-        work: dict[_Link, list[Member]] = {link: [] for link in self._links}
+        work: dict[_Link, set[Member]] = {link: set() for link in self._links}
         for name in names:
             versions = self._versions(name)
             needed += max(member.length for _, member in versions)
             for link, member in versions:
-                work[link].append(member)
+                work[link].add(member)
         require_space(self.data, needed)
         for link, members in work.items():
-            link.use(partial(self._apply, members, on_progress))
+            on_member = on_file if link is self._links[-1] else lambda _: None
+            link.use(partial(self._apply, members, on_progress, on_member))
         self._written |= names
         if LABEL in names:
             (self.data / LABEL).write_bytes(LABEL_LINES.sub(b"", (self.data / LABEL).read_bytes()))
@@ -147,10 +152,14 @@ class Combiner:
         )
 
     def _apply(
-        self, members: list[Member], on_progress: Callable[[int], None], reader: ArchiveReader
+        self,
+        members: set[Member],
+        on_progress: Callable[[int], None],
+        on_member: Callable[[str], None],
+        reader: ArchiveReader,
     ) -> None:
-        """Write the members. After a failure, repeating that from another copy gives the same result."""
-        with closing(reader.read(members)) as contents:
+        """Write the members and remove them from the set, so that another copy can provide the rest."""
+        with closing(reader.read(list(members))) as contents:
             for member, read in contents:
                 path = self.data / _path_of(member)
                 with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
@@ -164,6 +173,8 @@ class Combiner:
                         self._done += file.write(read(size))
                         on_progress(self._done)
                     file.truncate(member.length)
+                members.remove(member)
+                on_member(_path_of(member))
 
 
 def _layout(

@@ -84,7 +84,7 @@ def recover_data_directory(
     `ServiceError` for a refusal, or `JobFailed`.
     """
     require_superuser(by)
-    destination.require_empty(path)
+    device = _device(destination.require_empty(path))
     plan = plan_when_stored(target.server, at=target.at, point=target.point)
     require_keys(target.server, plan, target.keys)
     tablespaces = destination.map_tablespaces(plan.base, mapping)
@@ -103,7 +103,7 @@ def recover_data_directory(
         route = replace(route, new_timeline=timeline)
         with (
             scratch.make_temporary_directory("recover-server") as folder,
-            replayed(route, folder, control, progress) as (server, stop),
+            replayed(route, folder, control, progress, is_kept=_device(folder) == device) as (server, stop),
         ):
             progress.begin("writing")
             tablespaces = destination.remaining_tablespaces(server.data, tablespaces)
@@ -169,3 +169,7 @@ def _configure(server: TemporaryServer, settings: Mapping[str, str], kept: Mappi
         (data / name).touch(mode=0o600)
         (data / name).write_text(text, encoding="utf-8")
         server.hand_over(data / name)
+
+
+def _device(path: Path) -> int:
+    return path.stat().st_dev

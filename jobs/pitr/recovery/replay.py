@@ -5,13 +5,18 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+import psycopg
+
 from jobs.catalog.artifact import BackupFile
+from jobs.errors import ServiceError
+from jobs.pitr.base_backup.archive import MANIFEST
 from jobs.pitr.recovery.combine import Combiner, from_any_copy
 from jobs.pitr.recovery.feed import WalFeed, wal_space
 from jobs.pitr.recovery.partial_recovery import Part, from_part
@@ -21,19 +26,21 @@ from jobs.pitr.recovery.skipped_relations import Wanted, tables_of, unwanted_fil
 from jobs.pitr.recovery.target import RecoveryTarget, Route, locate_stop, plan_route
 from jobs.pitr.recovery.temporary_server import HALTED, TemporaryServer, explain_failure, remove_server
 from jobs.pitr.recovery.unpack import require_space, unpack_base_backup
+from jobs.pitr.recovery.verification import Verifier
 from jobs.queue.job import Job
+from jobs.runtime import full_disk
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
-from jobs.runtime.interface import JobFailed
+from jobs.runtime.interface import JobFailed, ScratchFull
 from jobs.runtime.progress_writer import LogTail, report_progress
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.session import decode_name, name_bytes
-from pgbr.postgres.client.errors import ToolFailed
-from pgbr.postgres.client.programs.process import ToolProcess, spawn
+from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.client.programs.process import ToolProcess
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.servers.cluster import fsync_directory
 from pgbr.postgres.servers.extensions import Programs
 from pgbr.postgres.servers.os_user import LocalServerError
-from pgbr.postgres.servers.server_tools import ServerTools
 from pgbr.postgres.wal.lsn import format_lsn, last_switch, parse_lsn
 from pgbr.postgres.wal.target import Stop
 from pgbr.util.text import iso_time
@@ -52,6 +59,7 @@ SERVER_ERROR = re.compile(
 SETTING_ERROR = re.compile(r"LOG: +(.*parameter .*)(?s:.*)FATAL: +configuration file .* contains errors")
 # Version 19 pads the position with zeros, and older ones do not.
 STOP_REASON = re.compile(r"(before|after) LSN ([0-9A-F]+/[0-9A-F]+)")
+LARGE_FILE_BYTES = 16 * 2**20  # Each costs a run of pg_verifybackup.
 NOT_REPLAYED = "The WAL could not be replayed up to the target"
 
 
@@ -213,12 +221,14 @@ def replayed(
     part: Part | None = None,
     *,
     stop: Stop | None = None,
+    is_kept: bool = False,
 ) -> Iterator[tuple[TemporaryServer, Stop]]:
     """Yield a server replayed to the target, promoted and shut down. Its files are removed on exit.
 
-    `stop` is the last record to replay, if that is already known.
+    `stop` is the last record to replay, if that is already known. `is_kept` is as in `TemporaryServer`.
     """
     with empty_server(route, folder, control, progress, part) as server:
+        server.is_kept = is_kept
         unpack_verified(server, route, progress, control)
         stop = stop or locate_stop(route, server.tools, server.data, folder, control)
         promote(server, stop, start_feed(server, route, stop, progress, control))
@@ -232,8 +242,15 @@ def empty_server(
     """Yield a server without data, if the disk has space for the recovery. Its files are removed on exit."""
     part = part if route.has_index else None  # Its size is checked once its files are known.
     require_space(folder, (0 if part else route.plan.base.data_bytes) + wal_space(route))
+    server = None
     try:
-        yield TemporaryServer(folder, route.target.server, control, progress.log_tail.add, part)
+        server = TemporaryServer(folder, route.target.server, control, progress.log_tail.add, part)
+        yield server
+    except (JobFailed, ServiceError, PgToolsError, LocalServerError, psycopg.Error) as error:
+        # The server's errors would read like those of the user's own server.
+        if (server and server.ran_out_of_space) or full_disk.is_cause_of(error):
+            raise ScratchFull(full_disk.message(), log=progress.log_tail.text()) from error
+        raise
     finally:
         remove_server(folder)
 
@@ -241,20 +258,27 @@ def empty_server(
 def unpack_verified(server: TemporaryServer, route: Route, progress: Progress, control: JobControl) -> None:
     """Fill a server's data directory from the base backup, and verify it."""
     progress.begin("unpacking", 0 if route.has_index else route.base.size)
+    verifier = Verifier(server, control)
     if route.has_index:
-        _combine(server, route, progress, control)
+        _combine(server, route, progress, control, verifier)
     else:
         progress.on_unpack(route.plan.base.data_bytes)
         from_any_copy(
             list(route.lineage[0]), route, control, partial(_unpack, server.data, progress, control)
         )
-    # In the other cases, the checksums of the parts that were read are all there is to compare with.
-    if len(route.lineage) == 1 and not (server.part and server.part.skips):
+    if _matches_manifest(server, route):
         progress.begin("verifying")
-        verify_base_backup(server.tools, server.data, control, has_wal=route.has_wal)
+        verifier.verify_rest(has_wal=route.has_wal)
 
 
-def _combine(server: TemporaryServer, route: Route, progress: Progress, control: JobControl) -> None:
+def _matches_manifest(server: TemporaryServer, route: Route) -> bool:
+    """In the other cases, the checksums of the parts that were read are all there is to compare with."""
+    return len(route.lineage) == 1 and not (server.part and server.part.skips)
+
+
+def _combine(
+    server: TemporaryServer, route: Route, progress: Progress, control: JobControl, verifier: Verifier
+) -> None:
     backup, skipped = Combiner(route, server.data, control), {}
     if server.part:
         skipped = {
@@ -263,29 +287,33 @@ def _combine(server: TemporaryServer, route: Route, progress: Progress, control:
         server.part.skip(server.data, skipped)
     names = backup.files.keys() - skipped.keys()
     progress.on_unpack(sum(backup.files[name] for name in names))
+    large = {name for name in names if backup.files[name] >= LARGE_FILE_BYTES}
+    if large and MANIFEST in names and _matches_manifest(server, route):
+        backup.write([MANIFEST])
+        verifier.expect(large)
     progress.total = backup.stored_bytes(names)
-    backup.write(names, spare_bytes=wal_space(route), on_progress=progress.advance)
+    with ExitStack() as stack:
+        # Large files are verified and synced while they are still cached, and the next ones are unpacked.
+        verifying, syncing = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
+        for pool in (verifying, syncing):
+            stack.callback(pool.shutdown, cancel_futures=True)
+        steps = []
+
+        def finish(name: str) -> None:
+            if name in large:
+                steps.append(verifying.submit(verifier.verify_early, name))
+            if name in large and server.is_kept:
+                steps.append(syncing.submit(fsync_directory, server.data / name))
+
+        backup.write(names, spare_bytes=wal_space(route), on_progress=progress.advance, on_file=finish)
+        for step in steps:
+            step.result()
 
 
 def _unpack(data: Path, progress: Progress, control: JobControl, stored: BackupFile) -> None:
     shutil.rmtree(data)  # It may have the start of another copy.
     data.mkdir(mode=0o700)
     unpack_base_backup(stored, data, stop=control.stopped, on_progress=progress.advance)
-
-
-def verify_base_backup(tools: ServerTools, data: Path, control: JobControl, *, has_wal: bool = True) -> None:
-    """Compare an unpacked base backup with its manifest. Raise `JobFailed` or `Stopped`."""
-    options = ["--exit-on-error"] if has_wal else ["--exit-on-error", "--no-parse-wal"]
-    argv = [str(tools.bin / "pg_verifybackup"), *options, str(data)]
-    try:
-        with (
-            spawn(argv, tools.environment(), cwd=data, stdout=False) as child,
-            control.kill_on_stop(child.kill),
-        ):
-            child.check()
-    except ToolFailed as error:
-        control.check_tool(error)
-        raise JobFailed(f"The base backup is corrupt. {error} Take a new base backup.") from error
 
 
 def target_settings(route: Route, stop: Stop) -> dict[str, str]:
