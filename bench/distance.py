@@ -24,7 +24,7 @@ from tests.delaying_proxy import DelayingProxy
 
 MAJOR = 17
 ROWS = 20
-BACKUP_AIM = 1.3
+AIMS = {"backup": 1.3, "migration": 1.1}
 
 
 @dataclass(frozen=True)
@@ -87,9 +87,9 @@ def main() -> None:
             lines = measure(Subject(place, own_processes(worker.pid)), proxy, given.jobs, given.rounds)
     aims = []
     for line in lines:
-        if line.job == "backup":
+        if line.job in AIMS:
             spread = format_range(line.lowest, line.highest)
-            aims.append(at_most(f"backup / {line.baseline}", line.ratio, BACKUP_AIM, "x", spread))
+            aims.append(at_most(f"{line.job} / {line.baseline}", line.ratio, AIMS[line.job], "x", spread))
     note = "Medians. `trips` are the round trips of all connections, some of which overlap."
     facts = {"server": place.toolset.label, "rounds": given.rounds, "tables": given.tables, "rows": ROWS}
     conclude("distance", [Section("Jobs", lines, note)], aims, given.json, delay=given.delay, **facts)

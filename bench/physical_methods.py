@@ -64,7 +64,7 @@ def recovery(place: Installation) -> Run:
     return _run(time.monotonic() - started)
 
 
-def bare_recovery(place: Installation) -> Run:
+def bare_recovery(place: Installation, *, keeps_archive: bool = False) -> Run:
     """Time unpacking the archive of `bare_base_backup`, replaying its WAL and stopping cleanly."""
     cluster = _recovered(place)
     started = time.monotonic()
@@ -75,7 +75,8 @@ def bare_recovery(place: Installation) -> Run:
     cluster.start(free_port())  # Before it replays, PostgreSQL syncs every file.
     cluster.stop()
     seconds = time.monotonic() - started
-    (place.scratch / ARCHIVE).unlink()
+    if not keeps_archive:
+        (place.scratch / ARCHIVE).unlink()
     return _run(seconds)
 
 

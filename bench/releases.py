@@ -1,8 +1,9 @@
 """Compare this checkout with another one, such as the last release, on the same source server.
 
-    python -m bench.releases CHECKOUT [--size MB] [--rows N] [--rounds N] [--logical] [--json FILE]
+    python -m bench.releases CHECKOUT [--size MB] [--rows N] [--rounds N]
+        [--logical] [--main-jobs] [--json FILE]
 
-Both use this environment's packages. `--size 0` skips the backups.
+Both use this environment's packages. `--size 0` skips the backups, the restore and the migration.
 """
 
 from __future__ import annotations
@@ -23,8 +24,9 @@ from bench.backup_methods import Run
 from bench.compare import RATIOS, ratio, run_rounds
 from bench.installation import Installation, house
 from bench.instance import Instance, job_seconds, running_instance
+from bench.processes import cpu, own_processes
 from bench.repair import CHECKSUM, CREATE, query, writing
-from bench.report import Section, add_json_option, conclude
+from bench.report import Section, add_json_option, at_most, conclude
 from bench.startup import cpu_seconds
 
 # These run in an instance's shell, because a command for each of 100 databases would take minutes.
@@ -49,10 +51,21 @@ print(time.monotonic() - started)
 """
 REPAIR = ("repair", "source", "--from", "latest", "--table", "orders", "--column", "status")
 RESTORE = ("restore", "latest:source", "--into", "source", "--table", "orders")
+WHOLE_RESTORE = ("restore", "latest:large", "--into", "large")
+MIGRATION = ("enqueue_migration", "--from", "large", "--to", "large", "--wait")
+MAIN_JOB_AIM = 1.05
 
 
 def large_backup(instance: Instance) -> float:
     return job_seconds(instance.result("backup", "large"))
+
+
+def large_copy(place: Installation, command: tuple[str, ...], instance: Instance) -> float:
+    """Time a restore or migration into a new database, and drop that."""
+    seconds = job_seconds(instance.result(*command, "--as", "copy"))
+    place.server.drop_database("copy")
+    query(place, "CHECKPOINT")
+    return seconds
 
 
 def small_backups(instance: Instance) -> float:
@@ -83,8 +96,11 @@ def longest_write(place: Installation, command: tuple[str, ...], instance: Insta
 
 
 def _run(measure: Callable[[Instance], float], instance: Instance) -> Run:
+    workers = own_processes(instance.worker)
+    before = cpu(workers)
     seconds = measure(instance)
-    return Run(seconds, seconds, 0.0, 0.0, 0.0, 0)
+    spent = cpu(workers).since(before)
+    return Run(seconds, seconds, spent.own, spent.tools, 0.0, 0)
 
 
 def main() -> None:
@@ -94,6 +110,9 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=200_000, help="to repair and restore (default: 200000)")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--logical", action="store_true", help="set wal_level = logical on the source")
+    parser.add_argument(
+        "--main-jobs", action="store_true", help="only back up, restore and migrate the large database"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     with (
@@ -112,10 +131,20 @@ def main() -> None:
             "repair's lock": partial(longest_write, place, REPAIR),
             "table restore's lock": partial(longest_write, place, RESTORE),
         }
+        main_jobs: dict[str, Callable[[Instance], float]] = {
+            "large backup": large_backup,
+            "large restore": partial(large_copy, place, WHOLE_RESTORE),
+            "large migration": partial(large_copy, place, MIGRATION),
+        }
         if given.size:
             place.with_database("large", partial(data.fill, megabytes=given.size))
-            names += ["large", *(database.name for database in fleet.create(place, 100))]
-            measures |= {"large backup": large_backup, "100 small backups": small_backups}
+            names.append("large")
+            measures |= main_jobs
+        if given.main_jobs:
+            measures = main_jobs
+        elif given.size:
+            names += [database.name for database in fleet.create(place, 100)]
+            measures["100 small backups"] = small_backups
         urls = json.dumps({name: place.server.url(name) for name in names})
         for instance in (ours, theirs):
             instance.run("shell", "-c", REGISTER.format(urls=urls))
@@ -126,7 +155,10 @@ def main() -> None:
             if len(found) < len(ways):
                 raise SystemExit("A method failed.")
             ratios.append(ratio(found, *ways))
-    conclude("releases", [Section("Ratios", ratios, RATIOS)], [], given.json, rounds=given.rounds)
+    aims = [
+        at_most(f"{one.of} / {one.to}", one.ratio, MAIN_JOB_AIM, "x") for one in ratios if one.of in main_jobs
+    ]
+    conclude("releases", [Section("Ratios", ratios, RATIOS)], aims, given.json, rounds=given.rounds)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
 """Compare the main jobs with the PostgreSQL tools alone on a small and a large server.
 
-    python -m bench.sizes [--sizes MB ...] [--jobs NAME ...] [--json FILE]
+    python -m bench.sizes [--sizes MB ...] [--jobs NAME ...] [--recoveries N] [--json FILE]
 
-Each method runs once. This needs `zstd` on PATH, and three times the largest size in /tmp.
+Each method runs once, unless `--recoveries` is given.
+This needs `zstd` on PATH, and three times the largest size in /tmp.
 """
 
 from __future__ import annotations
@@ -13,25 +14,28 @@ import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 
 import bench.disk  # noqa: F401
-from bench import data, large_source, main_jobs
+from bench import data, large_source, main_jobs, physical_methods
+from bench.backup_methods import Run
+from bench.compare import RATIOS, Ratio, ratio, run_rounds
 from bench.installation import Installation, house
 from bench.instance import growth_samples, sampled
 from bench.methods import GROWTH_AIM, Subject
 from bench.processes import MB, memory, own_processes
-from bench.report import Aim, Section, add_json_option, at_most, conclude
+from bench.report import Aim, Section, add_json_option, at_most, conclude, format_range
 from tests import servers
 from tests.environment import STATE
 from tests.processes import program
 from tests.workers import descendants
 
 MAJOR = 17
-TIME_AIMS = {"backup": 1.1, "restore": 0.75}
+TIME_AIMS = {"backup": 1.1, "restore": 0.75, "recovery": 1.1}
 MEMORY_AIM = 100.0  # MB more than at the smallest size
 SAMPLE_SECONDS = 1.0  # Reading the memory of many processes would otherwise take CPU time from the job.
 
@@ -98,6 +102,31 @@ def measure(megabytes: int, names: list[str]) -> list[Line]:
     return lines
 
 
+def compare_recoveries(megabytes: int, rounds: int) -> Ratio:
+    """Time only the recovery and its baseline, which take turns on one base backup each."""
+    with house(MAJOR, durable=True) as empty:
+        place = empty.with_database("shop", partial(_fill, empty, megabytes))
+
+        def checked(recover: Callable[[Installation], Run]) -> Run:
+            run = recover(place)
+            physical_methods.check_and_delete_recovered(place, large_source.checksum_sql("customers"))
+            return run
+
+        ways = {
+            "recovery": partial(checked, physical_methods.recovery),
+            "unpacking and starting": partial(
+                checked, partial(physical_methods.bare_recovery, keeps_archive=True)
+            ),
+        }
+        physical_methods.bare_base_backup(place)
+        with place.worker():
+            physical_methods.base_backup(place)
+            found = run_rounds(dict(ways), rounds)
+    if len(found) < len(ways):
+        raise SystemExit("A method failed.")
+    return ratio(found, *ways)
+
+
 def _fill(place: Installation, megabytes: int, url: str) -> int:
     with large_source.fast_settings(place.server):
         return data.fill(url, megabytes)
@@ -117,10 +146,10 @@ def aims_of(small: list[Line], large: list[Line]) -> list[Aim]:
     for job in dict.fromkeys(line.job for line in large):
         small_bare, small_ours = (line for line in small if line.job == job)
         bare, ours = (line for line in large if line.job == job)
-        ratio = ours.seconds / bare.seconds
+        slowdown = ours.seconds / bare.seconds
         if job in TIME_AIMS:
-            aims.append(at_most(f"{job} / {bare.way}", ratio, TIME_AIMS[job], "x"))
-        growth = ratio / (small_ours.seconds / small_bare.seconds)
+            aims.append(at_most(f"{job} / {bare.way}", slowdown, TIME_AIMS[job], "x"))
+        growth = slowdown / (small_ours.seconds / small_bare.seconds)
         aims.append(at_most(f"{job}: growth / the baseline's growth", growth, GROWTH_AIM, "x"))
         aims.append(at_most(f"{job}: additional memory", ours.memory - small_ours.memory, MEMORY_AIM, " MB"))
     return aims
@@ -130,12 +159,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.sizes", description=__doc__)
     add = parser.add_argument
     add("--sizes", type=int, nargs="+", default=[1500, 15000], metavar="MB", help="default: 1500 15000")
+    add("--recoveries", type=int, metavar="N", help="time only the recovery at the smallest size, N times")
     add("--lines", type=Path, help=argparse.SUPPRESS)  # for `measure_in_new_process`
     main_jobs.add_jobs_option(parser)
     add_json_option(parser)
     given = parser.parse_args()
     if "restore" in given.jobs and "backup" not in given.jobs:
         parser.error("--jobs restore also needs backup")
+    if given.recoveries:
+        result = compare_recoveries(min(given.sizes), given.recoveries)
+        spread = format_range(result.lowest, result.highest)
+        aim = at_most(f"{result.of} / {result.to}", result.ratio, TIME_AIMS["recovery"], "x", spread)
+        conclude("sizes", [Section("Ratios", [result], RATIOS)], [aim], given.json, rounds=given.recoveries)
+        return
     if given.lines:
         given.lines.write_text(json.dumps([asdict(line) for line in measure(given.sizes[0], given.jobs)]))
         return
