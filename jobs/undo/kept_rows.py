@@ -30,7 +30,12 @@ from jobs.target.lock import TargetLock
 from jobs.target.tables import crash_copy
 from jobs.target.tables import journal as tables_journal
 from jobs.target.tables.journal import Journal
-from jobs.target.tables.transaction import Transaction, has_journal, translate_server_errors
+from jobs.target.tables.transaction import (
+    Transaction,
+    exit_without_standby,
+    has_journal,
+    translate_server_errors,
+)
 from jobs.target.undo_state import (
     TargetJob,
     UndoAction,
@@ -82,6 +87,7 @@ def switch_rows(
                 flags = RestoreFlags.from_dict(row.flags)
                 evidence = partial(has_journal, flags, journal.name, row.kept_oid, journal.generation)
                 with without_values("The commit"):
+                    exit_without_standby(transaction.session)
                     transaction.commit(lock, COMMIT_UNKNOWN, evidence)
             except CommitUnknown:
                 raise

@@ -24,7 +24,7 @@ from jobs.target import sessions
 from jobs.target.commit import WILL_CHECK, CommitUnknown, commit_at_target
 from jobs.target.destination import save_history
 from jobs.target.lock import TargetLock
-from jobs.target.tables.transaction import LockTimeout, has_journal
+from jobs.target.tables.transaction import LockTimeout, exit_without_standby, has_journal
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -68,6 +68,7 @@ def apply_repair(
         if oid is None:
             return AppliedRepair({"temporary_name": None}, report)
         with _unchanged_on_failure(lock, control), without_values("The commit"):
+            exit_without_standby(session)
             commit_at_target(lock, session, COMMIT_UNKNOWN, partial(has_journal, flags, name, oid, 0))
     return AppliedRepair(undo_columns(name, oid, flags), report)
 

@@ -14,7 +14,7 @@ from jobs.target.commit import Evidence, commit_at_target
 from jobs.target.lock import TargetLock
 from jobs.target.tables import foreign_keys, journal
 from jobs.target.text_formats import MONETARY, set_for_session
-from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.connection.session import Session, fetch_value
 from pgbr.postgres.dumpfiles.script import default_privileges
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed, format_server_error
 from pgbr.postgres.dumpfiles.script.grants import OptionalGrants
@@ -45,6 +45,16 @@ def begin(session: Session, flags: RestoreFlags, *, isolation: str = "READ COMMI
     session.execute("SELECT set_config('lock_timeout', %s, false)", [f"{flags.lock_timeout}s"])
     if flags.role:
         session.execute(sql.SQL("SET ROLE {}").format(sql.Identifier(flags.role)))
+
+
+def exit_without_standby(session: Session) -> None:
+    """Let only the open transaction wait for a synchronous standby, and not the session's cleanup.
+
+    A session drops its temporary tables as it exits. If it waits for a standby then, nothing can end it.
+    """
+    current = fetch_value(session, "SHOW synchronous_commit")
+    session.execute("SET synchronous_commit = local")
+    session.execute("SELECT set_config('synchronous_commit', %s, true)", [current])
 
 
 class Transaction:
