@@ -12,7 +12,8 @@ CREATE OR REPLACE FUNCTION gate() RETURNS event_trigger LANGUAGE plpgsql AS $$ B
     WHILE NOT pg_try_advisory_xact_lock_shared(7) LOOP PERFORM pg_sleep(0.05); END LOOP;
 END $$;
 DROP EVENT TRIGGER IF EXISTS gate;
-CREATE EVENT TRIGGER gate ON ddl_command_start WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION gate();
+CREATE EVENT TRIGGER gate ON ddl_command_start WHEN TAG IN ('DROP TABLE', 'CREATE TABLE', 'CREATE TABLE AS')
+    EXECUTE FUNCTION gate();
 SELECT pg_advisory_lock(7)
 """
 HELD = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
