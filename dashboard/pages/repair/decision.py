@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -13,7 +14,6 @@ from dashboard.pages.repair.questions import (
     LEAVE,
     RESTORE,
     Answer,
-    Question,
     Remedy,
     counter_option,
     is_question,
@@ -29,6 +29,7 @@ from jobs.repair.engine.model.report import CommonValue, Conflict, Group, Repair
 from jobs.repair.engine.model.samples import Blocker, Sample
 from jobs.repair.engine.planning.policy import CHOICES, Policy
 from jobs.repair.orders.order import recorded_report
+from pgbr.util.groups import group_by
 from pgbr.util.text import join_names, pluralize
 
 ON = "on"  # The value of a switch.
@@ -140,28 +141,31 @@ class Decision:
 
     def _refuse_contradictions(self) -> None:
         """A column is kept or adjusted in all rows of its table, including those of other questions."""
+        resolved = self._resolved_columns()
+        remedies = set(self._remedies)
         for question in self.questions:
             answer = self.answers.get(question.name)
             is_left = answer is not None and answer.value == LEAVE
-            is_overruled = is_left and set(question.columns) <= self._resolved_columns(question)
+            is_overruled = is_left and set(question.columns) <= resolved[question.table]
             if is_overruled or any(
-                self._keeps_and_adjusts(question.table, name) for name in question.columns
+                self._keeps_and_adjusts(remedies, question.table, name) for name in question.columns
             ):
                 raise ServiceError(
                     f"Your other answer about {question.table} also applies to the rows in which "
                     f"{question.column_names} changed, because it is about whole columns. Answer both alike."
                 )
 
-    def _keeps_and_adjusts(self, table: str, column: str) -> bool:
+    def _keeps_and_adjusts(self, remedies: set[Remedy], table: str, column: str) -> bool:
         keeping = "keep_columns", self.advice.column_option(table, column)
         adjusting = "adjust_columns", counter_option(self._report, table, column)
-        return keeping in self._remedies and adjusting in self._remedies
+        return keeping in remedies and adjusting in remedies
 
-    def _resolved_columns(self, question: Question) -> set[str]:
-        columns: set[str] = set()
-        for other in self.questions:
-            if other.table == question.table and other.name in self.answers:
-                columns.update(self.answers[other.name].columns)
+    def _resolved_columns(self) -> dict[str, set[str]]:
+        """Return by table the columns whose conflicts the answers resolve."""
+        columns = defaultdict[str, set[str]](set)
+        for question in self.questions:
+            if question.name in self.answers:
+                columns[question.table].update(self.answers[question.name].columns)
         return columns
 
     def tables(self, common_values: Sequence[CommonValue]) -> list[TableBoxes]:
@@ -186,6 +190,7 @@ class Decision:
         offered = set(self._shown_remedies)
         found: list[ConflictLine] = []
         by_conflict = {(blocker.table, blocker.reason): blocker for blocker in blockers}
+        samples_of = group_by(samples, lambda sample: (sample.table, sample.conflict))
         for conflict in sorted(self._others, key=self._urgency):
             if conflict.is_blocked:
                 continue
@@ -194,7 +199,7 @@ class Decision:
             boxes = [self._remedy_box(*remedy) for remedy in remedies]
             is_folded = len(found) >= MAX_OPEN_CONFLICTS and not boxes
             remedy = "" if boxes and conflict.choices else self.advice.remedy(conflict)
-            own = [one for one in samples if (one.table, one.conflict) == (conflict.table, conflict.reason)]
+            own = samples_of[conflict.table, conflict.reason]
             titles = titles_of(sample for sample in own if sample.title)
             is_passing = self._is_skipped_anyway(conflict)
             if is_passing:
@@ -249,7 +254,8 @@ class Decision:
     def _read(self, data: QueryDict) -> None:
         if self.has_choice:
             self._ids = set(data.getlist("group"))
-            self._ids.update(part.id for part in self.parts if part.table in data.getlist("table"))
+            whole_tables = set(data.getlist("table"))
+            self._ids.update(part.id for part in self.parts if part.table in whole_tables)
         if "keep_inserts" in data:
             self._ids = self._ids - {part.id for part in self.parts if part.kind == "inserted"}
         self._remedies = []

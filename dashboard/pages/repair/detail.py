@@ -31,6 +31,7 @@ from jobs.repair.engine.repeats import same_repairs
 from jobs.repair.orders.order import REPAIR_FIELDS, recorded_order, recorded_report
 from jobs.repair.orders.source import ONLY_DATABASE, method_of
 from jobs.repair.previews import stored
+from pgbr.util.groups import group_by
 from pgbr.util.text import join_names, pluralize
 
 LIVE_HEADER = "X-Pgbr-Live"  # It marks a background refresh.
@@ -108,9 +109,11 @@ def _decision_context(decision: Decision, report: RepairReport, values: RowValue
     shown = unfolded_count(tables, must_choose=decision.must_choose)
     conflicts = decision.conflicts(samples, values.blockers)
     questions = []
+    samples_of = group_by(samples, lambda sample: sample.table)
     for question in decision.questions:
         answer = decision.answers.get(question.name)
-        questions.append((question, question.value_lines(samples), answer.value if answer else ""))
+        lines = question.value_lines(samples_of[question.table])
+        questions.append((question, lines, answer.value if answer else ""))
     nearby = report.nearby
     return {
         "decision": decision,

@@ -9,10 +9,11 @@ from os.path import commonprefix
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.advice import Advice
 from jobs.repair.engine.model.headline import short_name
-from jobs.repair.engine.model.report import Conflict, RepairReport
+from jobs.repair.engine.model.report import Conflict, Group, RepairReport
 from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.planning.policy import CHOICES
 from jobs.row_history.display import Excerpt, excerpt
+from pgbr.util.groups import group_by
 from pgbr.util.text import join_names
 
 LEAVE = "leave"
@@ -113,22 +114,26 @@ def questions_of(report: RepairReport) -> list[Question]:
         if is_question(report, conflict):
             by_columns.setdefault((conflict.table, frozenset(conflict.columns)), []).append(conflict)
     questions = []
+    groups_of = group_by(report.groups, lambda group: group.table)
+    skipping_harms = bool(Advice(report).against_skipping)
     for number, conflicts in enumerate(by_columns.values()):
         first = conflicts[0]
-        answers = list(_answers(report, first.table, first.columns))
+        others = _other_columns(report, groups_of[first.table], first.table, first.columns)
+        answers = list(_answers(report, first.table, first.columns, others, skipping_harms=skipping_harms))
         questions.append(Question(f"answer-{number}", first.table, first.columns, conflicts, answers))
     return questions
 
 
-def _answers(report: RepairReport, table: str, columns: list[str]) -> Iterator[Answer]:
+def _answers(
+    report: RepairReport, table: str, columns: list[str], others: list[str] | None, *, skipping_harms: bool
+) -> Iterator[Answer]:
     advice = Advice(report)
-    others = _other_columns(report, table, columns)
     partly = [name for name in columns if name in report.partly_mergeable.get(table, ())]
     if others is not None or partly:
         label = _restore_label(columns, others or [], partly)
         remedies = [("keep_columns", advice.column_option(table, name)) for name in columns]
         yield Answer(RESTORE, label, columns=columns, remedies=remedies)
-    yield Answer(LEAVE, "Leave as it is now", "Not advised." if advice.against_skipping or partly else "")
+    yield Answer(LEAVE, "Leave as it is now", "Not advised." if skipping_harms or partly else "")
     yield from _adjusting_answers(report, table, columns)
 
 
@@ -152,9 +157,11 @@ def _restore_label(columns: list[str], others: list[str], partly: list[str]) -> 
     return f"Restore {restored}, and keep what was changed again"
 
 
-def _other_columns(report: RepairReport, table: str, columns: list[str]) -> list[str] | None:
+def _other_columns(
+    report: RepairReport, of_table: list[Group], table: str, columns: list[str]
+) -> list[str] | None:
     """Return the other columns that the mistake changed: None if there are none, and [] if unknown."""
-    groups = [one for one in report.groups if one.table == table and one.kind == "updated" and one.conflicts]
+    groups = [one for one in of_table if one.kind == "updated" and one.conflicts]
     if not groups or not all(group.columns for group in groups):
         return []
     left_out = {*columns, *report.outline_of(table).bookkeeping}

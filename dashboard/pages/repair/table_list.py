@@ -12,6 +12,7 @@ from jobs.repair.engine.model.headline import short_name, titles_of
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.table_counts import TableReport
+from pgbr.util.groups import group_by
 
 MAX_UNFOLDED = 6
 MAX_OPEN_ROWS = 5
@@ -89,16 +90,18 @@ def table_lines(
     by_name = {choice.name: choice for choice in choices}
     counts = {table.name: table for table in report.tables}
     names = dict.fromkeys([*(table.name for table in report.shown_tables), *by_name])
-    names |= dict.fromkeys(sample.table for sample in samples)
+    samples_of = group_by(samples, lambda sample: sample.table)
+    conflicts_of = group_by(report.conflicts, lambda conflict: conflict.table)
+    names |= dict.fromkeys(samples_of)
     lines = []
     for name in sorted(names, key=report.place_of):
-        own = [sample for sample in samples if sample.table == name]
+        own = samples_of[name]
         table = counts.get(name, TableReport(name))
         choice = by_name.get(name)
         if table == TableReport(name) and not (choice or own):
             continue
         is_open = _needs_values(own, is_subject=name == opened)
-        blocked = sum(conflict.blocked for conflict in report.conflicts if conflict.table == name)
+        blocked = sum(conflict.blocked for conflict in conflicts_of[name])
         lines.append(TableLine(table, own, choice, report.outline_of(name).bookkeeping, is_open, blocked))
     return lines
 
