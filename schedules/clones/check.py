@@ -29,7 +29,7 @@ from pgbr.postgres.client.connection.url import add_options, parse_url
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
-from pgbr.postgres.dumpfiles.patterns import NamePattern, name_pattern
+from pgbr.postgres.dumpfiles.patterns import NameIndex, NamePattern, name_pattern
 from pgbr.postgres.introspect.live_tables import list_tables
 from pgbr.postgres.introspect.server import inspect_server
 from pgbr.util.text import format_names
@@ -165,9 +165,10 @@ def _find_tables(live: Conninfo, patterns: Sequence[str]) -> list[RelationKey]:
     with interactive_session(live) as session:
         tables = list_tables(session)
     found: set[RelationKey] = set()
+    index = NameIndex(tables)
     for text in patterns:
         pattern = NamePattern(text, 1)
-        matching = [key for key in tables if pattern.matches(*key)]
+        matching = [key for key in index.candidates(pattern) if pattern.matches(*key)]
         if not matching:
             raise InvalidValue("tables", f"`--table`: {text!r} matches no table in the live database.")
         pattern.require_unambiguous(matching)

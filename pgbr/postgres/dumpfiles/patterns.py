@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.util.groups import group_by
 from pgbr.util.text import format_names, quote_identifier
 
 PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
@@ -93,7 +94,9 @@ class NamePattern:
         self.text = text
         self._name = name
         self._schema = schemas[-1] if schemas else [ANY_STRING]
-        self._is_bare = not schemas and {ANY_CHAR, ANY_STRING}.isdisjoint(name)
+        self.exact_name = _without_wildcards(name)
+        self.exact_schema = _without_wildcards(self._schema)
+        self._is_bare = not schemas and self.exact_name is not None
 
     def matches(self, schema: str, name: str) -> bool:
         return _glob_matches(self._name, name) and _glob_matches(self._schema, schema)
@@ -112,6 +115,28 @@ class NamePattern:
         every = shlex.quote(f"*.{self.text}")
         advice = f"Add the schema, as in `--table {one}`, or select all of them with `--table {every}`."
         raise InvalidFlags([f"The table {self.text} is in several schemas: {schemas}. {advice}"])
+
+
+class NameIndex:
+    """Pairs of a schema and a name, arranged so that a pattern need not be compared with all of them."""
+
+    def __init__(self, keys: Collection[tuple[str, str]]) -> None:
+        self._keys = keys
+        self._by_schema = group_by(keys, lambda key: key[0])
+        self._by_name = group_by(keys, lambda key: key[1])
+
+    def candidates(self, pattern: NamePattern) -> Collection[tuple[str, str]]:
+        """Return some of the pairs, which include all that the pattern matches."""
+        choices = [self._keys]
+        if pattern.exact_schema is not None:
+            choices.append(self._by_schema[pattern.exact_schema])
+        if pattern.exact_name is not None:
+            choices.append(self._by_name[pattern.exact_name])
+        return min(choices, key=len)
+
+
+def _without_wildcards(elements: list[str]) -> str | None:
+    return "".join(elements) if {ANY_CHAR, ANY_STRING}.isdisjoint(elements) else None
 
 
 def _parse_elements(regex: str, text: str) -> list[str]:

@@ -14,7 +14,7 @@ from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
 from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc
-from pgbr.postgres.dumpfiles.patterns import NamePattern
+from pgbr.postgres.dumpfiles.patterns import NameIndex, NamePattern
 from pgbr.util.text import first_of, join_first
 
 # Comments and privileges of missing objects are not worth a warning.
@@ -89,8 +89,9 @@ def select_entries(
     selected -= excluded
     if tables and not schemas:
         remaining = {key for dump_id, key in selector.relations.of.items() if dump_id in selected}
-        for text in tables:
-            NamePattern(text, 1).require_unambiguous(remaining)
+        index = NameIndex(remaining)
+        for pattern in [NamePattern(text, 1) for text in tables]:
+            pattern.require_unambiguous(index.candidates(pattern))
     ids = {dump_id for dump_id in selected if not selector.is_dangling(toc.by_id[dump_id], selected)}
     if needed:
         ids |= selector.dependencies(ids, excluded)
@@ -170,8 +171,9 @@ class _Selector:
 
     def _match(self, patterns: Sequence[str], dots: int, keys: set[RelationKey]) -> set[RelationKey]:
         found: set[RelationKey] = set()
+        index = NameIndex(keys if patterns else ())
         for pattern in [NamePattern(text, dots) for text in patterns]:
-            matching = {key for key in keys if _matches(pattern, key)}
+            matching = {key for key in index.candidates(pattern) if _matches(pattern, key)}
             if not matching:
                 self.unmatched.append(pattern.text)
             found |= matching

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import time
 from typing import Any
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -168,3 +169,15 @@ def test_name_pattern_with_many_wildcards_causes_no_catastrophic_backtracking() 
 
 def test_pg_restore_use_list_has_one_dump_id_per_line() -> None:
     assert format_use_list((5, 3)) == "5;\n3;\n"
+
+
+@pytest.mark.parametrize("prefix", ["", "public."])
+def test_named_tables_are_not_each_compared_with_all_tables(
+    prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = [f"table_{number}" for number in range(100)]
+    toc = toc_of(*(("TABLE", name, f"CREATE TABLE public.{name} ();") for name in names))
+    matches = create_autospec(NamePattern.matches, side_effect=NamePattern.matches)
+    monkeypatch.setattr(NamePattern, "matches", matches)
+    assert ids(toc, tables=[prefix + name for name in names[:50]]) == list(range(1, 51))
+    assert matches.call_count <= 2 * 50
