@@ -37,7 +37,6 @@ from jobs.row_history.query import ALL_TABLES, HistoryQuery
 from jobs.row_history.result import Entry
 from jobs.row_history.stored import StoredHistory, has_provisional, view_newest, view_query
 
-# Each ticked transaction is a field of the request, and Django accepts at most 1,000.
 PAGE_ENTRIES = 200
 MAX_SHOWN_ROWS = 100  # of one transaction
 

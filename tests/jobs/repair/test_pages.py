@@ -168,6 +168,15 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     assert backed_up.run("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'pgbr%'") == []
 
 
+def test_preview_is_applied_with_as_many_ticked_boxes_as_a_thousand_tables_have(backed_up):
+    client = browser(backed_up.user)
+    page = preview(client, backed_up)
+    missing = backed_up.run(IDS)
+    (part,) = page.context["decision"].parts
+    apply(client, page, backed_up.name, group=[part.id] * 3000)
+    assert set(backed_up.run(IDS)) > set(missing)
+
+
 def test_undo_that_meets_conflicts_lists_them_and_offers_to_skip_them(backed_up):
     client = browser(backed_up.user)
     form = client.get(link(apply(client, preview(client, backed_up), backed_up.name), "Undo"))
