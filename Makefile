@@ -244,7 +244,7 @@ test-newest: setup-dev
 	TEST_NEWEST=1 TEST_MAJOR=$(MAJOR) REPAIR_DRAWS=$(if $(MAJOR),100,500) \
 	  $(PY) -m pytest tests/jobs/repair/test_drawn_reverts.py -n 5 --dist load $(PYTEST_ARGS)
 
-# Writes docs/benchmarks.md. make bench ONLY="queue speed" updates only those sections.
+# Updates docs/benchmarks.md, and saves other results in var/bench. make bench ONLY="queue speed" runs only those.
 bench: setup-dev
 	$(PY) -m bench $(ONLY)
 

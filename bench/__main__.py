@@ -1,4 +1,4 @@
-"""Run the benchmarks in sequence and write their results to docs/benchmarks.md.
+"""Run the benchmarks in sequence, and update docs/benchmarks.md with those that it shows.
 
     python -m bench [--full] [NAME ...]
 
@@ -13,14 +13,14 @@ import sys
 import time
 
 from bench import page
-from bench.page import RESULTS
+from bench.page import LOCAL_RESULTS, RESULTS
 from bench.suite import SUITE, Bench
 
 
 def run(bench: Bench, *, full: bool) -> bool:
     """Run a benchmark in a subprocess and return whether it exited with status 0."""
     arguments = bench.full if full else bench.quick
-    command = [sys.executable, "-m", bench.module, *arguments, "--json", str(RESULTS / f"{bench.name}.json")]
+    command = [sys.executable, "-m", bench.module, *arguments, "--json", str(page.result_file(bench.name))]
     print(f"\n== {bench.title}: {' '.join(command[1:])}", flush=True)
     started = time.monotonic()
     code = subprocess.run(command, check=False).returncode
@@ -39,11 +39,11 @@ def main() -> None:
     given = parser.parse_args()
     if unknown := set(given.names) - set(names):
         parser.error(f"unknown benchmark: {', '.join(sorted(unknown))} (choose from {', '.join(names)})")
-    RESULTS.mkdir(exist_ok=True)
+    LOCAL_RESULTS.mkdir(parents=True, exist_ok=True)
     chosen = [bench for bench in SUITE if bench.name in (given.names or names)]
     failed = [bench.name for bench in chosen if not run(bench, full=given.full)]
     page.write(RESULTS)
-    print(f"\nUpdated {page.PAGE}. The complete results are in {RESULTS}.")
+    print(f"\nUpdated {page.PAGE}. The complete results are in {RESULTS} and {LOCAL_RESULTS}.")
     if failed:
         sys.exit(f"Failed benchmarks: {', '.join(failed)}")
 

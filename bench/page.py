@@ -1,4 +1,4 @@
-"""Regenerate docs/benchmarks.md from the stored results, without running any benchmark.
+"""Regenerate docs/benchmarks.md and the README's figures from the stored results, without running anything.
 
     python -m bench.page
 
@@ -12,27 +12,35 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.figures import SECTIONS
-from bench.suite import SUITE
+from bench.figures import SECTIONS, headline
 
 RESULTS = Path(__file__).parent / "results"
+# The results that the page does not show. Stored in the repository, they would go out of date unnoticed.
+LOCAL_RESULTS = Path("var/bench")
 PAGE = Path("docs/benchmarks.md")
+README = Path("README.md")
 BEGIN, END = "<!-- results -->", "<!-- end of results -->"
 
 
-def write(results: Path, page: Path = PAGE) -> None:
-    """Update the page from `results`, a directory with one JSON file per benchmark.
+def result_file(name: str) -> Path:
+    """Return the file in which `make bench` saves a benchmark's result."""
+    return (RESULTS if name in SECTIONS else LOCAL_RESULTS) / f"{name}.json"
 
-    Raise `ValueError` if the page lacks the markers.
+
+def write(results: Path, page: Path = PAGE, readme: Path = README) -> None:
+    """Update both files from `results`, a directory with one JSON file per benchmark.
+
+    Raise `ValueError` if a file lacks the markers.
     """
-    found = [
-        json.loads(file.read_text())
-        for file in (results / f"{one.name}.json" for one in SUITE)
-        if file.exists()
-    ]
-    page.write_text(
-        replace_between_markers(page.read_text(encoding="utf-8"), rendered(found)), encoding="utf-8"
-    )
+    found = [json.loads(file.read_text()) for file in results.glob("*.json")]
+    _replace_results(page, rendered(found))
+    for result in found:
+        if result["bench"] == "sizes":
+            _replace_results(readme, "\n\n".join(headline(result)))
+
+
+def _replace_results(file: Path, new: str) -> None:
+    file.write_text(replace_between_markers(file.read_text(encoding="utf-8"), new), encoding="utf-8")
 
 
 def replace_between_markers(text: str, new: str) -> str:
@@ -45,22 +53,17 @@ def replace_between_markers(text: str, new: str) -> str:
 
 
 def rendered(found: Sequence[Mapping[str, Any]]) -> str:
-    """Return Markdown with each benchmark's method and figures, followed by the machines and dates."""
+    """Return Markdown with each benchmark's method and figures, followed by the machine and the dates."""
     by_name = {result["bench"]: result for result in found}
     parts: list[str] = []
     runs: dict[str, list[str]] = {}
     for name, (title, render) in SECTIONS.items():
         if result := by_name.get(name):
             parts += [f"## {title}", *render(result)]
-            line = f"- {title} (`{name}`, {result['at'][:10]}, {result['machine']['load']})"
-            runs.setdefault(f"Measured on {_hardware(result)}:", []).append(line)
-    parts += [
-        "## Machines and dates",
-        "Each section is listed with its name for `make bench ONLY=NAME`, its date, and the load average at "
-        "its start.",
-    ]
-    for caption, lines in runs.items():
-        parts += [caption, "\n".join(lines)]
+            runs.setdefault(_hardware(result), []).append(f"`{name}` on {result['at'][:10]}")
+    parts.append("## Machine")
+    for hardware, dates in runs.items():
+        parts.append(f"Measured on {hardware}: {', '.join(dates)}.")
     return "\n\n".join(parts)
 
 

@@ -36,7 +36,7 @@ SIZES = (1_000, 10_000, 100_000, 1_000_000)
 CLAIM_AIM, TICK_AIM, PAGE_AIM = 2.0, 300.0, 300.0
 TARGET_SCHEDULES = 10_000  # The number of schedules that the tick target applies to.
 GROWING = ("home", "backupjob list", "queuedjob list", "activityevent list", "schedule list")
-IMAGE = "growth.svg"  # Relative to bench/results.
+IMAGE = "growth.svg"  # Relative to the saved result.
 
 
 @dataclass(frozen=True)

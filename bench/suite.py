@@ -17,7 +17,7 @@ class Bench:
 
 
 NINE_ROUNDS = ("--rounds", "9")
-CURVES = ("--svg", "bench/results/growth.svg")
+CURVES = ("--svg", "var/bench/growth.svg")
 A_TENTH = (
     "1000 10000 100000 --times 50 --wear 5000 --pages 5 --ticks 10 --schedules 1000 10000 "
     "--workers 4 --simulated 20 --jobs 1000 --pings 50"
@@ -32,7 +32,7 @@ SUITE = (
         full=("--jobs", "5000", "--pings", "1000", "--rounds", "7"),
     ),
     Bench("speed", "bench.speed", "Backup, restore and migration", full=NINE_ROUNDS),
-    Bench("sizes", "bench.sizes", "The main jobs at 15 GB"),
+    Bench("sizes", "bench.sizes", "The main jobs", quick=("--sizes", "1500")),
     Bench("distance", "bench.distance", "A distant database", full=NINE_ROUNDS),
     Bench("documents", "bench.documents", "Migrating documents", full=NINE_ROUNDS),
     Bench("copydb", "bench.copydb", "pgcopydb", full=NINE_ROUNDS),
@@ -78,6 +78,7 @@ SUITE = (
         "The cost of a repair",
         quick=("--sizes", "100", "1000", "--wal", "200", "--rows", "100000"),
     ),
+    Bench("shapes", "bench.shapes", "Unusual databases", full=("--scale", "1.5")),
     Bench("storages", "bench.storages", "Azure and SFTP", full=(*NINE_ROUNDS, "--size", "1600")),
     Bench("access", "bench.access", "Access check"),
     Bench("risks", "bench.risks", "Stopping and accepting"),

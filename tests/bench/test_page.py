@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -59,65 +60,58 @@ def stored(name: str) -> Any:
     return json.loads((page.RESULTS / f"{name}.json").read_text())
 
 
-def test_benchmark_results_replace_only_the_text_between_the_page_markers(tmp_path: Path) -> None:
-    rows = [
-        ["5 MB", "bare", "bare", 1.5, 1, 1, 1],
-        ["5 MB", "ours", "bare", 1.6, 0.89, 0.85, 1.1],
-        ["5 MB", "only small", "bare", 3, 2, 2, 2],
-        ["50 MB", "bare", "bare", 15, 1, 1, 1],
-        ["50 MB", "ours", "bare", 12, 0.8, 0.7, 0.9],
-    ]
-    heads = ["size", "way", "baseline", "seconds", "ratio", "lowest", "highest"]
-    result = stored("idle") | {
-        "bench": "speed",
-        "facts": {"server": "17.1", "rounds": 3, "tables": "3 MB and 30 MB"},
-        "sections": [{"title": "Comparisons", "heads": heads, "rows": rows}],
-    }
-    (tmp_path / "speed.json").write_text(json.dumps(result))
-    file = tmp_path / "page.md"
-    file.write_text(f"by hand\n\n{page.BEGIN}\nof the last time\n{page.END}\n\nby hand, too\n")
-    for _ in range(2):  # again, it is the same page
-        page.write(tmp_path, file)
-        text = file.read_text()
-        assert text.startswith("by hand\n")
-        assert text.endswith("\nby hand, too\n")
-        assert "of the last time" not in text
-        assert "| Method | 5 MB | Ratio | 50 MB | Ratio |\n" in text
-        assert "| bare | 1.50 s | baseline | 15.00 s | baseline |" in text
-        assert text.count("| ours | 1.60 s | 1.07 (0.85 to 1.10, within noise) | 12.00 s |") == 1
-        assert "| 12.00 s | 0.80 (0.70 to 0.90) |" in text
-        assert "| only small | 3.00 s | 2.00 (2.00 to 2.00) |  |  |" in text
-        assert "3 MB and 30 MB" in text
-        assert f"(`speed`, {result['at'][:10]}, {result['machine']['load']})" in text
+def test_benchmark_results_replace_only_the_text_between_the_markers(tmp_path: Path) -> None:
+    rows = [[5, "backup", "bare", 1.0, 0, 0], [5, "backup", "pgbr", 9.0, 900, 0]]
+    rows += [[1500, "backup", "bare", 15.0, 0, 0], [1500, "backup", "pgbr", 12.0, 180, 7]]
+    heads = ["size", "job", "way", "seconds", "memory", "scratch"]
+    result = stored("sizes") | {"sections": [{"title": "Jobs", "heads": heads, "rows": rows}]}
+    (tmp_path / "sizes.json").write_text(json.dumps(result))
+    file, readme = tmp_path / "page.md", tmp_path / "README.md"
+    for each in (file, readme):
+        each.write_text(f"by hand\n\n{page.BEGIN}\nof the last time\n{page.END}\n\nby hand, too\n")
+    for _ in range(2):  # The second time changes nothing.
+        page.write(tmp_path, file, readme)
+        for each in (file, readme):
+            assert each.read_text().startswith("by hand\n")
+            assert each.read_text().endswith("\nby hand, too\n")
+            assert "of the last time" not in each.read_text()
+        assert file.read_text().count("| Backup | bare | 12.0 | 0.80 | 180 | 7 |") == 1
+        assert f"`sizes` on {result['at'][:10]}" in file.read_text()
+        assert readme.read_text().count("| Backup | bare | 0.80 |") == 1
+        assert "at most 180 MB" in readme.read_text()
 
 
-def test_published_benchmark_page_matches_the_stored_results() -> None:
-    text = page.PAGE.read_text(encoding="utf-8")
-    results = [stored(file.stem) for file in page.RESULTS.glob("*.json")]
-    assert text == page.replace_between_markers(text, page.rendered(results))
-    assert {result["bench"] for result in results} >= set(SECTIONS)
-    assert {result["bench"] for result in results} <= {bench.name for bench in SUITE}
+def test_published_figures_match_the_stored_results(tmp_path: Path) -> None:
+    copies = [Path(shutil.copy(each, tmp_path)) for each in (page.PAGE, page.README)]
+    page.write(page.RESULTS, *copies)
+    assert copies[0].read_text() == page.PAGE.read_text()
+    assert copies[1].read_text() == page.README.read_text()
 
 
-def test_each_machine_is_stated_once_with_its_benchmarks_and_their_dates() -> None:
+def test_only_the_results_that_the_page_shows_are_stored() -> None:
+    assert {file.stem for file in page.RESULTS.iterdir()} == set(SECTIONS)
+    saved = {page.result_file(bench.name) for bench in SUITE}
+    assert {file for file in saved if file.parts[0] != "var"} == set(page.RESULTS.iterdir())
+
+
+def test_command_on_the_page_runs_all_of_its_benchmarks() -> None:
+    assert f'make bench ONLY="{" ".join(SECTIONS)}"' in page.PAGE.read_text()
+
+
+def test_page_does_not_hide_a_second_machine() -> None:
     machine = stored("idle")["machine"]
-    runs = [("idle", 1, 3), ("fleet", 1, 96), ("memory", 1, 3), ("scale", 2, 3)]
-    results = [
-        stored(name) | {"at": f"2026-03-0{day}", "machine": machine | {"cores": cores}}
-        for name, day, cores in runs
-    ]
+    runs = [("idle", 3), ("sizes", 96), ("distance", 3)]
+    results = [stored(name) | {"machine": machine | {"cores": cores}} for name, cores in runs]
     groups = page.rendered(results).split("Measured on ")[1:]
     assert [group.split()[0] for group in groups] == ["96", "3"]
-    assert [group.split("`")[1::2] for group in groups] == [["fleet"], ["idle", "memory", "scale"]]
-    assert "`memory`, 2026-03-01" in groups[1]
-    assert "`scale`, 2026-03-02" in groups[1]
+    assert [group.split("`")[1::2] for group in groups] == [["sizes"], ["distance", "idle"]]
 
 
 def test_benchmark_page_without_markers_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     file = tmp_path / "page.md"
     file.write_text("by hand")
     with pytest.raises(ValueError, match="lacks"):
-        page.write(page.RESULTS, file)
+        page.write(page.RESULTS, file, file)
     assert file.read_text() == "by hand"
 
 
