@@ -27,7 +27,7 @@ from jobs.restore.access_check.model import (
 )
 from pgbr.postgres.database_settings import PUBLIC
 from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege
-from pgbr.postgres.restore.saved_roles import SavedRoles, reachable
+from pgbr.postgres.restore.saved_roles import RoleGraph, SavedRoles
 
 
 class Change(NamedTuple):
@@ -46,12 +46,12 @@ def resolve_roles(saved: SavedRoles) -> Roles:
     superusers = {name for name, role in saved.roles.items() if "SUPERUSER" in role.attributes}
     # pgbr never advises a membership in a superuser, so rights do not pass through one.
     usable = [one for one in saved.memberships.values() if one.gives_rights]
-    steps = [(one.member, one.group) for one in usable if one.group not in superusers]
+    groups = RoleGraph((one.member, one.group) for one in usable if one.group not in superusers)
     members: dict[str, set[str]] = {name: set() for name in (*saved.roles, PUBLIC, BYPASS)}
     for name, role in saved.roles.items():
         if not role.is_login:
             continue
-        for group in reachable([name, PUBLIC], steps):
+        for group in groups.reachable([name, PUBLIC]):
             members.setdefault(group, set()).add(name)
         if "BYPASSRLS" in role.attributes:
             members[BYPASS].add(name)

@@ -11,9 +11,9 @@ from pgbr.postgres.restore.newer_versions import is_unsupported_setting
 from pgbr.postgres.restore.saved_roles import (
     PRIVILEGED_ATTRIBUTES,
     Membership,
+    RoleGraph,
     SavedRole,
     SavedRoles,
-    reachable,
 )
 from pgbr.util.text import quote_identifier
 
@@ -98,7 +98,7 @@ def plan_roles(
         unknown = {name for name in unknown if "PASSWORD" in saved.roles[name].omitted}
     plan.passwordless = sorted(name for name in unknown if saved.roles[name].is_login)
     # Memberships in these roles are never added, so no other role comes to have their rights.
-    dangerous = reachable(superusers | SERVER_ACCESS_ROLES, target.memberships)
+    dangerous = RoleGraph(target.memberships).reachable(superusers | SERVER_ACCESS_ROLES)
     members = relevant & (created | facts.roles) - superusers
     for pair, one in sorted(saved.memberships.items()):
         if one.member == facts.user and one.group in created and facts.major >= MEMBERSHIP_OPTIONS_SINCE:

@@ -6,13 +6,13 @@ The pg_dumpall output is never executed. It is parsed, and new statements are bu
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from itertools import pairwise
 
 from pgbr.postgres.dumpfiles.archive.entry import CLIENT_ENCODING, TextDecoder
 from pgbr.postgres.dumpfiles.archive.sql_tokens import Token, split_statements, tokenize
+from pgbr.util.groups import group_by
 from pgbr.util.text import quote_identifier
 
 PRIVILEGED_ATTRIBUTES = frozenset({"SUPERUSER", "CREATEROLE", "CREATEDB", "REPLICATION", "BYPASSRLS"})
@@ -98,26 +98,32 @@ class SavedRoles:
 
     def with_members(self, names: Iterable[str]) -> set[str]:
         """Return `names` and all roles that have their rights through membership."""
-        return reachable(names, (pair for pair, one in self.memberships.items() if one.gives_rights))
+        pairs = (pair for pair, one in self.memberships.items() if one.gives_rights)
+        return RoleGraph(pairs).reachable(names)
 
     def with_groups(self, names: Iterable[str], ignored_members: Set[str]) -> set[str]:
         """Return `names` and all roles whose rights they have, other than through `ignored_members`."""
         usable = (one for one in self.memberships.values() if one.gives_rights)
         pairs = ((one.member, one.group) for one in usable if one.member not in ignored_members)
-        return reachable(names, pairs)
+        return RoleGraph(pairs).reachable(names)
 
 
-def reachable(starts: Iterable[str], steps: Iterable[tuple[str, str]]) -> set[str]:
-    """Return `starts` and every name that a chain of (from, to) steps leads to."""
-    following = defaultdict(list)
-    for name, successor in steps:
-        following[name].append(successor)
-    found: set[str] = set()
-    pending = list(starts)
-    while pending:
-        found.add(name := pending.pop())
-        pending += following.pop(name, ())
-    return found
+class RoleGraph:
+    """Steps from one role to another, such as from a member to its group."""
+
+    def __init__(self, steps: Iterable[tuple[str, str]]) -> None:
+        self._steps_from = group_by(steps, lambda step: step[0])
+
+    def reachable(self, starts: Iterable[str]) -> set[str]:
+        """Return `starts` and every role that a chain of steps leads to."""
+        found: set[str] = set()
+        pending = list(starts)
+        while pending:
+            name = pending.pop()
+            if name not in found:
+                found.add(name)
+                pending += [successor for _, successor in self._steps_from[name]]
+        return found
 
 
 def parse_roles(globals_sql: bytes) -> SavedRoles:
