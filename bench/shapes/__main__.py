@@ -22,7 +22,7 @@ from bench.instance import Instance
 from bench.report import Section, add_json_option, at_most, conclude
 from bench.shapes.databases import ALMOST_EMPTY, SHAPES, Layout, Shape
 from bench.shapes.features import FEATURES
-from bench.shapes.growth import FACTOR, MAX_GROWTH, Line, compare
+from bench.shapes.growth import FACTOR, MAX_GROWTH, MAX_TRIPS_PER_UNIT, Line, compare
 from bench.shapes.meter import Cost, CountingProxy, Meter
 from bench.shapes.trial import Interfaces, StepFailed, Trial
 from jobs.access import tokens
@@ -37,8 +37,8 @@ TEMPLATE = "shape_template"
 NOTE = (
     "The seconds, the parties' CPU seconds, the MB and the round trips are those of the large input. "
     f"A growth leaves out the fixed cost, and {FACTOR} is linear. `tools` are the worker's child processes, "
-    f"such as pg_dump. `marks` has what grows more than {MAX_GROWTH} times, and pgbr's round trips for each "
-    "added unit."
+    f"such as pg_dump. `marks` has what grows more than {MAX_GROWTH} times. "
+    "`trips each` are pgbr's round trips for each added unit."
 )
 
 
@@ -127,7 +127,9 @@ class Runner:
 @contextmanager
 def running() -> Iterator[Runner]:
     with house(MAJOR, durable=True) as place, place.worker() as worker, ExitStack() as stack:
+        # Autovacuum would add to the CPU time of any step, and syncing only to the wait.
         place.server.execute(sql.SQL("ALTER SYSTEM SET autovacuum = off"))
+        place.server.execute(sql.SQL("ALTER SYSTEM SET fsync = off"))
         place.server.execute(sql.SQL("SELECT pg_reload_conf()"))
         website = Website(place.scratch / "web.log")
         stack.callback(website.stop)
@@ -166,7 +168,12 @@ def main() -> None:
             if shape.name in given.shapes:
                 lines += measure_shape(runner, shape, given.features or shape.features.split(), given.scale)
     marked = [line for line in lines if line.marks]
-    aims = [at_most("marked steps", len(marked), 0), at_most("failures", len(runner.failures), 0)]
+    per_unit = [line for line in lines if line.trips_each > MAX_TRIPS_PER_UNIT]
+    aims = [
+        at_most(f"steps that grow more than {MAX_GROWTH} times", len(marked), 0),
+        at_most("steps with round trips for each unit", len(per_unit), 0),
+        at_most("failures", len(runner.failures), 0),
+    ]
     sections = [Section("Steps", lines, NOTE), Section("Failures", runner.failures)]
     conclude("shapes", sections, aims, given.json, server=runner.place.toolset.label, scale=given.scale)
     if runner.failures:

@@ -129,16 +129,16 @@ SHAPES = (
     Shape(
         "schemas",
         "schemas",
-        40,
+        20,
         schemas,
-        "backup drill restore refresh migration recovery search revert period",
+        "backup drill restore refresh migration recovery revert period",
     ),
-    Shape("chain", "levels", 20, chain, "undelete missing drop"),
-    Shape("wide", "columns", 100, wide, "search revert"),
-    Shape("values", "lines", 2000, values, "search revert"),
+    Shape("chain", "levels", 10, chain, "undelete missing drop"),
+    Shape("wide", "columns", 100, wide, "revert"),
+    Shape("values", "lines", 600, values, "revert"),  # pgbr merges at most 10,000 lines.
     Shape("roles", "roles", 100, roles, "backup drill restore refresh"),
     Shape("sequences", "sequences", 200, sequences, "backup restore migration"),
-    Shape("transactions", "transactions", 300, transactions, "search revert"),
+    Shape("transactions", "transactions", 300, transactions, "revert"),
     Shape("distant", "schemas", 3, schemas, "backup", delay=0.03),
 )
 # This shows the fixed costs of every feature.

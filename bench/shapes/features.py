@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import datetime
 
 from bench.shapes.trial import Trial, require
@@ -12,6 +13,16 @@ from jobs.pitr.transactions.summary import TransactionId
 from schedules.refresh.enqueue import enqueue_due_refreshes
 
 COPY = "shape_copy"
+
+
+@dataclass(frozen=True)
+class Mistake:
+    """The period of some transactions, and the options of a repair that select them."""
+
+    server: PitrServer
+    since: str
+    until: str
+    options: list[str]
 
 
 def backup(trial: Trial) -> None:
@@ -92,37 +103,23 @@ def recovery(trial: Trial) -> None:
         trial.view_newest_job()
     moment = _now(trial)
     trial.execute(trial.layout.delete)
+    trial.settle()
     with trial.step("recovery"):
         trial.job("recover", trial.name, "--at", moment, "--into", trial.name, "--as", COPY)
     trial.require_rows(original, COPY)
 
 
-def search(trial: Trial) -> None:
-    server = _protect(trial)
-    since = _now(trial)
-    trial.execute(trial.layout.update)
-    with trial.step("list transactions"):
-        trial.command("pitr", "transactions", trial.name, "--since", since, "--only", "updated")
-        trial.api(f"/pitr/servers/{trial.name}/transactions/search", since=since, fold=True)
-        trial.page(f"/admin/pitr/{server.pk}/transactions/", since=since, min_rows=1)
-        trial.page(f"/admin/pitr/{server.pk}/")
-        _open_guide(trial, "rows")
-    for step, criterion in (("search", "--search=wrong"), ("history", f"--table={trial.layout.tables[0]}")):
-        with trial.step(step):
-            job = trial.job("history", trial.name, "--since", since, criterion)
-            found = trial.api(f"/row-histories/{job['id']}?limit=200")["items"]
-        require(len(found) == min(len(trial.layout.update), 200), "transactions are missing")
-
-
 def revert(trial: Trial) -> None:
-    """Revert updates, merge later edits, skip a conflict and leave out a row."""
+    """Find wrong updates and revert them. Merge later edits, skip a conflict and leave out a row."""
     table = trial.layout.tables[0]
     expected = trial.rows(after=trial.layout.edit)
-    selection = _make_mistake(trial, trial.layout.update)
+    mistake = _make_mistake(trial, trial.layout.update)
+    _search(trial, mistake)
     trial.execute([*trial.layout.edit, f"UPDATE {table} SET name = 'corrected' WHERE id = 1"])
     damaged = trial.rows()
+    trial.settle()
     with trial.step("preview with merges"):
-        preview = _preview(trial, *selection)
+        preview = _preview(trial, *mistake.options)
     with trial.step("edit the selection"):
         trial.command("job", "rows", preview)
         trial.page(f"/admin/jobs/repair/{preview}/rows/")
@@ -142,7 +139,7 @@ def revert(trial: Trial) -> None:
 
 def undelete(trial: Trial) -> None:
     original = trial.rows()
-    _repair(trial, "deleted rows", *_make_mistake(trial, trial.layout.delete))
+    _repair(trial, "deleted rows", *_make_mistake(trial, trial.layout.delete).options)
     trial.require_rows(original)
 
 
@@ -179,7 +176,7 @@ def _back_up(trial: Trial) -> str:
 
 def _protect(trial: Trial) -> PitrServer:
     """Enable point-in-time recovery, and wait for the first base backup."""
-    trial.set_up("enable_pitr", trial.name, "--no-drills", "--allow-unlimited-wal")
+    trial.set_up("enable_pitr", trial.name, "--no-drills", "--allow-unlimited-wal", "--upload-interval=1")
     trial.settle()
     return PitrServer.objects.get(enabled=True)
 
@@ -193,17 +190,35 @@ def _open_guide(trial: Trial, situation: str) -> None:
     trial.page(f"/admin/jobs/restore/{trial.place.database.pk}/?what={situation}")
 
 
-def _make_mistake(trial: Trial, transactions: list[str]) -> list[str]:
-    """Run the transactions with point-in-time recovery, and return the options that select them."""
+def _make_mistake(trial: Trial, transactions: list[str]) -> Mistake:
+    """Run the transactions with point-in-time recovery, and wait until they are stored."""
     server = _protect(trial)
-    since = datetime.fromisoformat(_now(trial))
+    since = _now(trial)
     trial.execute(transactions)
-    trial.settle()
-    query = transaction_search.Query(since=since, min_rows=1, fold=True)
+    until = _now(trial)
+    bounds = datetime.fromisoformat(since), datetime.fromisoformat(until)
+    query = transaction_search.Query(*bounds, min_rows=1, fold=True)
     options = []
     for run in transaction_search.list_transactions(server, query).runs:
         options.append("--transaction=" + ",".join(str(each.id) for each in run.transactions))
-    return options
+    return Mistake(server, since, until, options)
+
+
+def _search(trial: Trial, mistake: Mistake) -> None:
+    """Each search gets the period's end. Otherwise it would wait for the latest WAL."""
+    bounds = {"since": mistake.since, "until": mistake.until}
+    options = [f"--{name}={time}" for name, time in bounds.items()]
+    with trial.step("list transactions"):
+        trial.command("pitr", "transactions", trial.name, *options, "--only", "updated")
+        trial.api(f"/pitr/servers/{trial.name}/transactions/search", fold=True, **bounds)
+        trial.page(f"/admin/pitr/{mistake.server.pk}/transactions/", min_rows=1, **bounds)
+        trial.page(f"/admin/pitr/{mistake.server.pk}/")
+        _open_guide(trial, "rows")
+    for step, criterion in (("search", "--search=wrong"), ("history", f"--table={trial.layout.tables[0]}")):
+        with trial.step(step):
+            job = trial.job("history", trial.name, *options, criterion)
+            found = trial.api(f"/row-histories/{job['id']}?limit=200")["items"]
+        require(len(found) == min(len(trial.layout.update), 200), "transactions are missing")
 
 
 def _repair(trial: Trial, subject: str, *source: str) -> None:
@@ -233,7 +248,6 @@ FEATURES: dict[str, Callable[[Trial], None]] = {
         refresh,
         migration,
         recovery,
-        search,
         revert,
         undelete,
         period,

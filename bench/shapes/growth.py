@@ -32,6 +32,7 @@ class Line:
     memory_growth: float
     trips: int
     trips_growth: float
+    trips_each: float
     tool_trips: int
     marks: str
 
@@ -53,8 +54,6 @@ def compare(shape: str, step: str, costs: list[Cost], added_units: int) -> Line:
         if growths[name] > MAX_GROWTH:
             marks.append(f"{name} x{growths[name]:.0f}")
     added_trips = large["trips"] - small["trips"]
-    if added_trips > max(added_units * MAX_TRIPS_PER_UNIT, MIN_TRIPS):
-        marks.append(f"{added_trips / added_units:.1f} trips each")
     totals = [sum(cost[party] for party in PARTIES) for cost in costs]
     return Line(
         shape=shape,
@@ -65,6 +64,7 @@ def compare(shape: str, step: str, costs: list[Cost], added_units: int) -> Line:
         memory_growth=growths["memory"],
         trips=round(large["trips"]),
         trips_growth=growths["trips"],
+        trips_each=round(added_trips / added_units, 1) if added_trips > MIN_TRIPS else 0,
         tool_trips=round(large["tool trips"]),
         marks=", ".join(marks),
     )

@@ -55,7 +55,7 @@ class Trial:
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
         """Measure the block. Verify its result afterwards, because those queries would count too."""
-        self.settle()
+        self.wait_for_jobs()
         with self.meter.measuring() as cost:
             yield
         self.costs[name] = cost
