@@ -135,7 +135,7 @@ SHAPES = (
     ),
     Shape("chain", "levels", 10, chain, "undelete missing drop"),
     Shape("wide", "columns", 100, wide, "revert"),
-    Shape("values", "lines", 600, values, "revert"),  # pgbr merges at most 10,000 lines.
+    Shape("values", "lines", 500, values, "revert"),  # pgbr merges at most 10,000 lines.
     Shape("roles", "roles", 100, roles, "backup drill restore refresh"),
     Shape("sequences", "sequences", 200, sequences, "backup restore migration"),
     Shape("transactions", "transactions", 300, transactions, "revert"),
