@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from bench.report import format_range, markdown
+from bench.shapes.growth import PARTIES
 
 Result = Mapping[str, Any]
 Row = dict[str, Any]
@@ -62,8 +63,8 @@ def headline(result: Result) -> list[str]:
         rows.append([job, bare["way"], f"{ours['seconds'] / bare['seconds']:.2f}"])
         peak = max(peak, ours["memory"])
     return [
-        f"These [figures](docs/benchmarks.md) were measured with {ours['size'] / 1000:.1f} GB on "
-        f"{result['machine']['cores']} cores. The worker and the command needed at most {peak} MB of memory.",
+        f"These [figures](docs/benchmarks.md) are for {ours['size'] / 1000:.1f} GB on "
+        f"{result['machine']['cores']} cores. pgbr needed at most {peak} MB of memory.",
         markdown(["Job", "Baseline", "pgbr's time / baseline's"], rows),
     ]
 
@@ -105,9 +106,13 @@ def web_history(result: Result) -> list[str]:
         for row in sorted(lines, key=lambda row: row["way"])
     ]
     largest = _rows(result, "first match")[-1]
+    rounds = result["facts"]["rounds"]
+    runs = "Each method ran once."
+    if rounds > 1:
+        runs = f"The search and the preview of twelve transactions ran {rounds} times, and the others once."
     return [
         "The workload imitates a web application with 86 tables and compressed articles, in which a bug "
-        "renames twelve users over the day. Each method ran once. The ratio is to the CPU time of "
+        f"renames twelve users over the day. {runs} The ratio is to the CPU time of "
         "`pg_waldump` for the same WAL. pgbr's time includes the command, the worker and the "
         "temporary server.",
         markdown(["Method", "WAL", "CPU time", "Ratio", "Worker's growth (MB)"], reading),
@@ -132,21 +137,25 @@ def repair_cost(result: Result) -> list[str]:
     ]
 
 
+def _cpu_seconds(step: Row) -> float:
+    return float(sum(step[party] for party in PARTIES))
+
+
 def shapes(result: Result) -> list[str]:
     by_shape: dict[str, list[Row]] = {}
     for row in _rows(result, "Steps"):
         by_shape.setdefault(row["shape"], []).append(row)
     rows = []
     for shape, steps in by_shape.items():
-        slowest = max(steps, key=lambda step: step["seconds"])
-        steepest = max(steps, key=lambda step: step["cpu growth"])
-        time = f"{slowest['seconds']:.1f} s ({slowest['step']})"
-        rows.append([shape, time, f"{steepest['cpu growth']:.1f} ({steepest['step']})"])
+        costliest = max(steps, key=_cpu_seconds)
+        growth = max(step["cpu growth"] for step in steps)
+        rows.append([shape, costliest["step"], round(_cpu_seconds(costliest), 1), costliest["trips"], growth])
     return [
         "The features that a shape can affect ran once at this size and once at a tenth of it, through "
-        "commands, the API and pages. The growth compares the CPU time of pgbr and PostgreSQL at both sizes, "
-        "without that for an almost empty database. Linear growth is 10.",
-        markdown(["Shape", "Slowest step", "Highest growth"], rows),
+        "commands, the API and pages. CPU time includes PostgreSQL's. The last column is the highest growth "
+        "of any step's CPU time, without its fixed cost. Linear growth is 10. On a distant server, each "
+        "round trip adds the network's delay.",
+        markdown(["Shape", "Costliest step", "CPU (s)", "pgbr's round trips", "Growth"], rows),
     ]
 
 

@@ -22,8 +22,8 @@ from bench.instance import Instance
 from bench.report import Section, add_json_option, at_most, conclude
 from bench.shapes.databases import ALMOST_EMPTY, SHAPES, Layout, Shape
 from bench.shapes.features import FEATURES
-from bench.shapes.growth import FACTOR, MAX_GROWTH, MAX_TRIPS_PER_UNIT, Line, compare
-from bench.shapes.meter import Cost, CountingProxy, Meter
+from bench.shapes.growth import FACTOR, MAX_GROWTH, MAX_TRIPS_PER_UNIT, Cost, Line, compare
+from bench.shapes.meter import CountingProxy, Meter
 from bench.shapes.trial import Interfaces, StepFailed, Trial
 from jobs.access import tokens
 from jobs.models import PitrServer

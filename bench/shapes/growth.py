@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from bench.shapes.meter import PARTIES, Cost
+Cost = dict[str, float]
 
+PARTIES = ("worker", "command", "web", "tools", "server", "metadata")  # whose CPU time is measured
 FACTOR = 10
 MAX_GROWTH = 12
 # A difference to the fixed cost counts as at least this much, because a smaller one is noise.

@@ -11,14 +11,12 @@ from typing import Any
 
 from bench.instance import sampled
 from bench.processes import Cpu, children, cpu, megabytes, own_processes
+from bench.shapes.growth import Cost
 from tests.delaying_proxy import DelayingProxy
 
 # The first query of pg_dump, pg_dumpall and pg_restore.
 TOOL_QUERY = b"SELECT pg_catalog.set_config('search_path', '', false);\0"
-PARTIES = ("worker", "command", "web", "tools", "server", "metadata")
 SAMPLE_SECONDS = 0.1
-
-Cost = dict[str, float]
 
 
 class CountingProxy(DelayingProxy):

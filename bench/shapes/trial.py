@@ -19,7 +19,8 @@ from bench.installation import LONGEST_JOB, Installation
 from bench.instance import Instance
 from bench.pitr import wait_until_stored
 from bench.shapes.databases import Layout
-from bench.shapes.meter import Cost, Meter
+from bench.shapes.growth import Cost
+from bench.shapes.meter import Meter
 from jobs.models import PitrServer, QueuedJob
 from tests.waiting import until
 from tests.website import credentials
