@@ -165,7 +165,8 @@ def drop(trial: Trial) -> None:
     trial.execute([f"DROP TABLE {', '.join(trial.layout.tables)}"])
     trial.settle()
     point = RecoveryPoint.objects.latest("stop_lsn")
-    _repair(trial, "a drop", "--transaction", str(TransactionId(point.timeline, point.stop_lsn, point.xid)))
+    transaction = TransactionId(point.timeline, point.stop_lsn, point.xid or 0)
+    _repair(trial, "a drop", "--transaction", str(transaction))
     trial.require_rows(original)
 
 

@@ -38,8 +38,9 @@ class Line:
     marks: str
 
 
-def growth(fixed: float, small: float, large: float, noise: float) -> float:
+def growth(amounts: list[float], noise: float) -> float:
     """Return how many times larger a cost is at the large input, without the fixed cost. Linear gives 10."""
+    fixed, small, large = amounts
     added = max(small - fixed, noise, fixed * MIN_SHARE_OF_FIXED)
     return round(max(large - fixed, 0) / added, 1)
 
@@ -51,7 +52,7 @@ def compare(shape: str, step: str, costs: list[Cost], added_units: int) -> Line:
     growths = {}
     marks = []
     for name, noise in noises.items():
-        growths[name] = growth(*(cost[name] for cost in costs), noise=noise)
+        growths[name] = growth([cost[name] for cost in costs], noise)
         if growths[name] > MAX_GROWTH:
             marks.append(f"{name} x{growths[name]:.0f}")
     added_trips = large["trips"] - small["trips"]
@@ -60,7 +61,7 @@ def compare(shape: str, step: str, costs: list[Cost], added_units: int) -> Line:
         shape=shape,
         step=step,
         **{name: large[name] for name in ("seconds", *PARTIES)},
-        cpu_growth=growth(*totals, noise=MIN_SECONDS),
+        cpu_growth=growth(totals, MIN_SECONDS),
         memory=round(large["memory"]),
         memory_growth=growths["memory"],
         trips=round(large["trips"]),
