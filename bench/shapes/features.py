@@ -81,7 +81,8 @@ def refresh(trial: Trial) -> None:
     staging = f"{trial.name}_staging"
     trial.place.with_database(staging, lambda _: 0, trial.meter.proxy.port)
     trial.execute([each for each in trial.layout.create if not each.startswith("CREATE ROLE")], staging)
-    options = [f"--database={trial.name}", "--cron=0 0 29 2 *", f"--refresh={staging}"]
+    # The schedule must not start a backup or a drill during a later step.
+    options = [f"--database={trial.name}", "--cron=0 0 29 2 *", "--drill-days=0", f"--refresh={staging}"]
     trial.set_up("add_schedule", staging, *options, f"--refresh-sql={script}", "--yes")
     with trial.step("backup and refresh"):
         trial.command("schedule", "run", staging)
