@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -120,4 +121,4 @@ def test_benchmark_page_has_its_markers_and_every_benchmark_has_a_module() -> No
     names = [bench.name for bench in SUITE]
     assert len(names) == len(set(names))
     for bench in SUITE:
-        assert Path(f"{bench.module.replace('.', '/')}.py").exists(), bench
+        assert find_spec(bench.module), bench
