@@ -102,3 +102,16 @@ def test_each_method_reverts_a_wide_table_and_skips_its_conflict(repairs, count,
         assert rows[:3] == [[1, 7, 2, 5], [2, -1, 2, 0], [3, 0, 2, 5]]
     else:
         assert rows == [[1, 7, 0, 5], [2, 1, 2, 0], [3, 1, 2, 5], [4, 1, 2, 5], [5, 1, 2, 5]]
+
+
+def test_update_of_a_thousand_columns_is_reverted_around_a_conflict(shop):
+    shop.run(wide_table(1003))
+    (_, *expected) = shop.state()["wide"]
+    changes = shop.mistake("UPDATE wide SET " + ", ".join(f"c{number}_ = -1" for number in range(1000)))
+    shop.run("UPDATE wide SET c5_ = 0 WHERE uid = 1")
+    damaged = shop.state()
+    assert reasons(shop.preview(changes)) == {("wide", "changed later in c5_"): 1}
+    shop.repair(changes, skip_conflicts=True)
+    assert shop.state()["wide"] == [damaged["wide"][0], *expected]
+    shop.reverse()
+    assert shop.state() == damaged

@@ -14,7 +14,7 @@ from dataclasses import replace
 from jobs.repair.engine.model.report import CommonValue, Group, short_title
 from jobs.repair.engine.planning.selecting import keep_nothing, keep_parts, numbers_of
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.staging.summary import decode_values, sample_values
+from jobs.repair.engine.staging.summary import decode_values, differing, sample_values
 from jobs.repair.engine.tables.catalog import differing_names, same_text
 from pgbr.postgres.client.connection.session import Session
 
@@ -150,8 +150,10 @@ def _count_by_column(session: Session, staged: Staged, condition: str) -> dict[s
     """Return how many of the updates that meet the condition changed each column."""
     if not staged.changed:
         return {}
-    counts = [f"count(*) FILTER (WHERE NOT {same_text('o', 'n', [name])})" for name in staged.changed]
-    (row,) = session.execute(f"SELECT {', '.join(counts)} FROM {staged.pairs} WHERE {condition}")
+    counts = [f"count(*) FILTER (WHERE differs[{place}])" for place, _ in enumerate(staged.changed, 1)]
+    # OFFSET keeps the columns of both forms from the aggregate, for which they may be too many.
+    rows = f"SELECT ARRAY[{differing(staged)}] AS differs FROM {staged.pairs} WHERE {condition} OFFSET 0"
+    (row,) = session.execute(f"SELECT {', '.join(counts)} FROM ({rows}) AS compared")
     return dict(zip(staged.changed, row, strict=True))
 
 
