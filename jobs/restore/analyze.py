@@ -26,6 +26,7 @@ ORDER BY c.relkind = 'p' DESC, size DESC
 """
 # Another session pays off for one large table, or for this many small ones.
 LARGE_BYTES, SMALL_TABLES = 2**20, 200
+BATCH = 50  # small tables in one statement
 
 
 def analyze_database(lock: TargetLock, name: str, jobs: int, control: JobControl) -> None:
@@ -46,13 +47,15 @@ def _analyze_in_parallel(first: Session, lock: TargetLock, name: str, jobs: int,
     jobs = min(jobs, sum(large for _, _, large in tables) + len(tables) // SMALL_TABLES)
     if jobs < 2:
         return False
-    pending = deque(sql.Identifier(schema, table) for schema, table, _ in tables)
+    pending = deque([sql.Identifier(schema, table)] for schema, table, is_large in tables if is_large)
+    small = [sql.Identifier(schema, table) for schema, table, is_large in tables if not is_large]
+    pending.extend(small[start : start + BATCH] for start in range(0, len(small), BATCH))
 
     def work(session: Session) -> None:
         try:
             with suppress(IndexError):  # No table is left.
                 while not (control.stopped() or lock.lost):
-                    session.execute(sql.SQL("ANALYZE {}").format(pending.popleft()))
+                    session.execute(sql.SQL("ANALYZE {}").format(sql.SQL(", ").join(pending.popleft())))
         finally:
             pending.clear()
 

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from functools import lru_cache
+
 import lz4.block
 import zstandard
 
 # The bits of a block's `bimg_info`. Version 14 has only pglz, under another bit.
 PGLZ_14, PGLZ, LZ4, ZSTD = 0x02, 0x04, 0x08, 0x10
 LONG_MATCH = 18  # A pglz match of this length has another byte to add to it.
+# The steps of each pglz control byte, from its lowest bit: a number of literal bytes, or 0 for a match.
+LITERAL_RUNS = [[run.count("0") for run in re.findall("0+|1", f"{byte:08b}"[::-1])] for byte in range(256)]
 
 
 def compression_of(info: int, major: int) -> int:
@@ -29,22 +34,29 @@ def decompress_image(image: bytes, compression: int, limit: int) -> bytes:
         raise ValueError("not a page image") from error
 
 
+@lru_cache(maxsize=4)  # A value is compared with the row's previous version, and then with its next.
 def _pglz(data: bytes, limit: int) -> bytes:
     """Each bit of a control byte announces a literal byte, or the length and distance of earlier output."""
-    output, position = bytearray(), 0
-    while position < len(data) and len(output) < limit:
-        control, position = data[position], position + 1
-        for bit in range(8):
-            if position >= len(data):
-                break
-            first, position = data[position], position + 1
-            if not control >> bit & 1:
-                output.append(first)
-                continue
-            length, distance = (first & 0x0F) + 3, (first & 0xF0) << 4 | data[position]
-            position += 1
-            if length == LONG_MATCH:
-                length, position = length + data[position], position + 1
-            for _ in range(length):  # A match may overlap its own output.
-                output.append(output[-distance])
+    output, position, end = bytearray(), 0, len(data)
+    while position < end and len(output) < limit:
+        control = data[position]
+        position += 1
+        for literals in LITERAL_RUNS[control]:
+            if literals:
+                output += data[position : position + literals]
+                position += literals
+            elif position < end:
+                first = data[position]
+                length, distance = (first & 0x0F) + 3, (first & 0xF0) << 4 | data[position + 1]
+                position += 2
+                if length == LONG_MATCH:
+                    length += data[position]
+                    position += 1
+                start = len(output) - distance
+                if start < 0 or not distance:
+                    raise IndexError
+                if length <= distance:
+                    output += output[start : start + length]
+                else:  # The match overlaps its own output.
+                    output += (output[start:] * length)[:length]
     return bytes(output[:limit])
