@@ -14,11 +14,19 @@ from bench.shapes.growth import PARTIES
 
 Result = Mapping[str, Any]
 Row = dict[str, Any]
+REPAIR_NOTE = (
+    "Single rows belong to a table like pgbench's accounts, which fills the database. The stated WAL lies "
+    "between the base backup and the checkpoint before the mistake."
+)
 REPAIR_COSTS = {
     "time (s)": "{:.1f} s",
     "writers' wait (round trips)": "Writers waited {:.0f} round trips",
     "writers' wait for the Undo (round trips)": "{:.0f} for the Undo",
-    "writers' wait / bare UPDATE": "Writers waited {:.1f} times as long as the `UPDATE` took",
+    "longest wait of a writer of those rows / bare UPDATE": (
+        "Writers of those rows waited {:.1f} times as long as the `UPDATE` took"
+    ),
+    "longest wait of a writer of other rows / bare UPDATE": "other writers {:.2f} times",
+    "preview (s)": "{:.1f} s of that for the preview",
     "growth of the worker (MB)": "the worker grew by {:.0f} MB",
     "scratch space (MB)": "{:.0f} MB of scratch space",
     "growth of the server's disk (MB)": "{:.0f} MB on the server's disk",
@@ -122,17 +130,13 @@ def web_history(result: Result) -> list[str]:
 
 
 def repair_cost(result: Result) -> list[str]:
-    facts = result["facts"]
     cases: dict[str, list[str]] = {}
     for row in _rows(result, "Costs"):
         if row["what"] in REPAIR_COSTS:
             cases.setdefault(row["case"], []).append(REPAIR_COSTS[row["what"]].format(row["ours"]))
     rows = [[case, seconds, "; ".join(others)] for case, (seconds, *others) in cases.items()]
     return [
-        f"Each repair ran once, in a new worker, on PostgreSQL {facts['server']}. Checksums verified the "
-        "rows. Single rows belong to a table like pgbench's accounts, which fills the database. The stated "
-        "WAL lies between the base backup and the checkpoint before the mistake. Round trips are the longest "
-        "wait of a writer, divided by the delay that a proxy adds.",
+        f"{_rounds(result)} Each repair had a new worker, and checksums verified its rows. {REPAIR_NOTE}",
         markdown(["Repair", "Time", "Other costs"], rows),
     ]
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import bench.disk  # noqa: F401
 from bench import repair_cost_cases as cases
@@ -78,7 +79,7 @@ class Comparison:
         self._other = other
         self._rounds = rounds
         self._file = file
-        self._facts = {"other": _commit_of(other) if other else "", "rounds": str(rounds)}
+        self._facts: dict[str, Any] = {"other": _commit_of(other) if other else "", "rounds": rounds}
         self._cases: list[Case] = []
         self._failed: list[str] = []
 

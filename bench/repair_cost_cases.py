@@ -113,7 +113,7 @@ def revert_update(site: Site, rows: int, instance: Instance) -> Figures:
         job, times = _repair(instance, "--transaction", transaction)
     _require_rows(site, ["orders"], expected)
     instance.run("undo", job["id"], "--drop", "--yes")
-    relative = {OTHER_ROWS_WAIT: max(waits) / bare, SAME_ROWS_WAIT: max(edits) / bare}
+    relative = {SAME_ROWS_WAIT: max(edits) / bare, OTHER_ROWS_WAIT: max(waits) / bare}
     return times | {BARE: bare, **relative, GROWTH: watch.highest.total - idle}
 
 

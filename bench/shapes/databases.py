@@ -129,17 +129,17 @@ SHAPES = (
     Shape(
         "schemas",
         "schemas",
-        20,
+        40,
         schemas,
         "backup drill restore refresh migration recovery revert period",
     ),
-    Shape("chain", "levels", 10, chain, "undelete missing drop"),
+    Shape("chain", "levels", 20, chain, "undelete missing drop"),
     Shape("wide", "columns", 100, wide, "revert"),
-    Shape("values", "lines", 500, values, "revert"),  # pgbr merges at most 10,000 lines.
+    Shape("values", "lines", 960, values, "revert"),  # pgbr merges at most 10,000 lines.
     Shape("roles", "roles", 100, roles, "backup drill restore refresh"),
     Shape("sequences", "sequences", 200, sequences, "backup restore migration"),
     Shape("transactions", "transactions", 300, transactions, "revert"),
-    Shape("distant", "schemas", 3, schemas, "backup", delay=0.03),
+    Shape("distant", "schemas", 3, schemas, "backup restore migration undelete", delay=0.03),
 )
 # This shows the fixed costs of every feature.
 ALMOST_EMPTY = Shape("almost empty", "schemas", 2, schemas, "")
