@@ -198,12 +198,12 @@ def _writers(site: Site, tables: list[str]) -> Iterator[list[float]]:
 
 @contextmanager
 def _editing(site: Site) -> Iterator[list[float]]:
-    """Edit the first order during the block, which the repair locks first. The list has the durations."""
-    # The repair reads and writes another column. The parameter, -1, -2 and so on, makes each edit count.
-    edit = "UPDATE orders SET total = total + %s WHERE id = 1"
-    before = site.query("SELECT total FROM orders WHERE id = 1")
+    """Edit one order after another during the block. The yielded list has the durations.
+
+    The repair locks these rows first. An edit moves its row, so editing one repeatedly would hide the wait.
+    """
+    edit = "UPDATE orders SET total = total + 1 WHERE id = -(%s::int)"
     with inserting(site.source.url("source"), edit, WRITE_PAUSE) as durations:
         yield durations
-    added = sum(range(1, len(durations) + 1))
-    if site.query(f"UPDATE orders SET total = total + {added} WHERE id = 1 RETURNING total") != before:
-        raise SystemExit("Concurrent edits were lost.")
+    # A lost edit now leaves a wrong total, which the checksum shows.
+    site.query(f"UPDATE orders SET total = total - 1 WHERE id BETWEEN 1 AND {len(durations)}")
