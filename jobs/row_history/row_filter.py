@@ -11,7 +11,16 @@ import re
 from jobs.row_history.layouts import Layout, Row, Unread
 from jobs.row_history.text_search import TextTest
 from pgbr.postgres.wal.heap import Change
-from pgbr.postgres.wal.rows import FLAGS_AT, HAS_POINTERS, NULLS_AT, POINTER_TAG, is_compressed
+from pgbr.postgres.wal.rows import (
+    FLAGS_AT,
+    HAS_NULLS,
+    HAS_POINTERS,
+    HEADER_SIZE_AT,
+    NULLS_AT,
+    OMITTED_BYTES,
+    POINTER_TAG,
+    is_compressed,
+)
 
 # No flag of a row says that it has a compressed value. This matches the two headers of one: its stored size,
 # which is below 8 kB and ends with the bits 10, and its plain size, which is not 0 and is below 4 MB. Some
@@ -24,6 +33,40 @@ SIZE_BYTES = 2  # of a header, before the zeros
 MAX_REMEMBERED = 500_000  # hashes in one set, which take about 50 MB
 COUNT_AT = 0  # A row's first byte is its number of columns, if that is at most `MAX_COUNT`.
 MAX_COUNT = 255
+MAX_HEADERS = 256  # of one layout. The rows with other headers are tested whole.
+
+
+class _SearchedParts(dict[bytes, slice | None]):
+    """By the header of a layout's row, the part of it that can match, or None if its bytes prove nothing.
+
+    The part leaves out the leading and trailing columns of fixed length, such as IDs, counters and times.
+    Many updates change only those, and then need no new test.
+    """
+
+    def __init__(self, layout: Layout, text: TextTest) -> None:
+        self.plain_counts = _find_plain_counts(layout, text)
+        self._shapes = layout.shapes
+        self._identifier_bytes = len(text.identifier.stored) if text.identifier else 0
+
+    def __missing__(self, header: bytes) -> slice | None:
+        if header[COUNT_AT] not in self.plain_counts or header[FLAGS_AT] & HAS_POINTERS:
+            return None
+        if len(self) >= MAX_HEADERS:
+            return slice(len(header), None)
+        start = trailing_bytes = 0
+        has_begun = False
+        for place, (length, alignment) in enumerate(self._shapes[: header[COUNT_AT]]):
+            if header[FLAGS_AT] & HAS_NULLS and not header[NULLS_AT + place // 8] >> place % 8 & 1:
+                continue
+            if length < 0 or length == self._identifier_bytes:
+                has_begun = True
+                trailing_bytes = 0
+            elif has_begun:  # The padding depends on the values before it, so it stays in the part.
+                trailing_bytes += length
+            else:
+                start += -start % alignment + length
+        part = self[header] = slice(len(header) + start, -trailing_bytes or None)
+        return part
 
 
 class RowFilter:
@@ -32,8 +75,8 @@ class RowFilter:
     def __init__(self, text: TextTest, *, wants_inserts: bool) -> None:
         self._text = text
         self._wants_inserts = wants_inserts
-        self._plain_counts: dict[Layout, set[int]] = {}
-        # The hashes of rows and of compressed values that lack the text. Most old rows were new ones before.
+        self._parts: dict[Layout, _SearchedParts] = {}
+        # The hashes of parts and of compressed values that lack the text. Most old rows were new ones before.
         self._cleared: set[int] = set()
         self._cleared_values: set[int] = set()
 
@@ -42,34 +85,42 @@ class RowFilter:
         old, new, moves = change
         if old is None or new is None or moves:
             return False
-        counts = self._plain_counts.get(layout)
-        if counts is None:
-            counts = self._plain_counts[layout] = self._find_plain_counts(layout)
-        if old:
-            if old[COUNT_AT] not in counts or old[FLAGS_AT] & HAS_POINTERS:
-                return False
-            data = old[NULLS_AT:]  # The header changes while the row stays the same.
-            if hash(data) in self._cleared:
-                self._cleared.remove(hash(data))  # This version is gone, and a small set is faster.
-            elif self._may_have_text(data):
-                return False
-        if not new:
-            return True
-        if new[COUNT_AT] not in counts:
-            return False
+        parts = self._parts.get(layout)
+        if parts is None:
+            parts = self._parts[layout] = _SearchedParts(layout, self._text)
         if not (old or self._wants_inserts):
-            return True
-        data = new[NULLS_AT:]
-        if new[FLAGS_AT] & HAS_POINTERS or self._may_have_text(data):
+            return new[COUNT_AT] in parts.plain_counts
+        old_data = new_data = b""
+        if old:
+            part = parts[old[: old[HEADER_SIZE_AT] - OMITTED_BYTES]]
+            if part is None:
+                return False
+            old_data = old[part]
+        if new:
+            part = parts[new[: new[HEADER_SIZE_AT] - OMITTED_BYTES]]
+            if part is None:
+                return False
+            new_data = new[part]
+        cleared = self._cleared
+        if old_data == new_data:
+            if hash(new_data) in cleared:
+                return True
+        elif hash(old_data) in cleared:
+            cleared.remove(hash(old_data))  # This version is gone, and a small set is faster.
+        elif old_data and self._may_have_text(old_data):
             return False
-        if len(self._cleared) >= MAX_REMEMBERED:
-            self._cleared.clear()
-        self._cleared.add(hash(data))
+        if not new_data:
+            return True
+        if self._may_have_text(new_data):
+            return False
+        if len(cleared) >= MAX_REMEMBERED:
+            cleared.clear()
+        cleared.add(hash(new_data))
         return True
 
     def rules_out_values(self, old: Row | None, new: Row | None, layout: Layout) -> bool:
         """Test the rows after all, once they are split. A value that an update kept is tested once."""
-        counts = self._plain_counts[layout]
+        counts = self._parts[layout].plain_counts
         rows = [row for row in (old, new) if row]
         identifier = self._text.identifier
         for row in rows:
@@ -105,22 +156,21 @@ class RowFilter:
             data = data[:start] + data[end:]
         return self._text.may_be_in_row(data)
 
-    def _find_plain_counts(self, layout: Layout) -> set[int]:
-        """Return the numbers of columns with which a row stores all that can match, and fits the layout.
 
-        A row with fewer has the defaults of later columns. One with more is a gap.
-        """
-        if len(layout.shapes) >= MAX_COUNT:
-            return set()
-        fewest = 0
-        for name, codec in layout.variable_fields:
-            place, _, default = layout.fields[name]
-            if default is Unread.VALUE or (
-                isinstance(default, bytes) and self._text.may_be_in(codec, default)
-            ):
+def _find_plain_counts(layout: Layout, text: TextTest) -> set[int]:
+    """Return the numbers of columns with which a row stores all that can match, and fits the layout.
+
+    A row with fewer has the defaults of later columns. One with more is a gap.
+    """
+    if len(layout.shapes) >= MAX_COUNT:
+        return set()
+    fewest = 0
+    for name, codec in layout.variable_fields:
+        place, _, default = layout.fields[name]
+        if default is Unread.VALUE or (isinstance(default, bytes) and text.may_be_in(codec, default)):
+            fewest = max(fewest, place + 1)
+    if identifier := text.identifier:
+        for place, _, default in layout.fields.values():
+            if default == identifier.stored:
                 fewest = max(fewest, place + 1)
-        if identifier := self._text.identifier:
-            for place, _, default in layout.fields.values():
-                if default == identifier.stored:
-                    fewest = max(fewest, place + 1)
-        return set(range(fewest, len(layout.shapes) + 1))
+    return set(range(fewest, len(layout.shapes) + 1))

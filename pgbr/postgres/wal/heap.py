@@ -42,6 +42,8 @@ UNKNOWN_KINDS = frozenset(range(0x0900, 0x0B00, 0x10)) - WRITE_KINDS - OTHER_KIN
 UNNEEDED_KINDS = OTHER_KINDS | frozenset(range(0x0B00, 0x0C00, 0x10))
 BLOCK_FLAGS_AT = 25
 WILL_INIT = 0x40  # in a block's flags
+BEGINS_PAGE = HAS_IMAGE | WILL_INIT
+ONE_BLOCK_BYTES = ONE_BLOCK.size
 # INSERT ... ON CONFLICT inserts speculatively, and then confirms or "super-deletes" the row. Only the
 # confirmation counts, because the position of a super-deleted row can be reused at once.
 IS_SPECULATIVE, IS_SUPER_DELETE, IS_MOVE = 0x04, 0x08, 0x10
@@ -124,27 +126,29 @@ class HeapReader:
 
     def read(self, lsn: int, kind: int, file: int, record: bytes) -> list[Change]:
         """Return the rows that a record changed. Call this inside `parsing`."""
-        if kind == HOT_UPDATE:  # Half of all changes are these, with one block, a known page and no image.
-            block_id, flags, data_bytes, number, tag, _ = ONE_BLOCK.unpack_from(record)
-            page = self._store.pages.get(file << 32 | number)
-            if page and tag == SHORT_DATA and not (block_id or flags & (HAS_IMAGE | WILL_INIT)):
-                main_at = ONE_BLOCK.size + data_bytes
-                return [self._update(page, page, record[ONE_BLOCK.size : main_at], record[main_at:])]
         if kind not in WRITE_KINDS:
             if kind in UNKNOWN_KINDS:
                 raise _unknown_record(lsn, kind)
             if len(record) > BLOCK_FLAGS_AT and record[BLOCK_FLAGS_AT] & MAY_HAVE_IMAGE:
                 self._last_page(lsn, file, split_record(record, self._major)[0])
             return []
-        action, store = kind & ~NEW_PAGE, self._store
-        blocks, main = split_record(record, self._major)
-        number, flags, image, compression, written = blocks[0]
-        page = store.pages.get(file << 32 | number)
-        if page is None or image or flags & WILL_INIT:
-            page = store.begin(file << 32 | number, lsn, image, compression)
-        if image:  # It shows the page after the change.
-            written = b""
-        other_page = self._last_page(lsn, file, blocks[1:]) if len(blocks) > 1 else None
+        store = self._store
+        block_id, flags, data_bytes, number, tag, _ = ONE_BLOCK.unpack_from(record)
+        page = other_page = store.pages.get(file << 32 | number)
+        # Most changes have one block, a known page and no image.
+        if page and tag == SHORT_DATA and not (block_id or flags & BEGINS_PAGE):
+            main_at = ONE_BLOCK_BYTES + data_bytes
+            written, main = record[ONE_BLOCK_BYTES:main_at], record[main_at:]
+        else:
+            blocks, main = split_record(record, self._major)
+            number, flags, image, compression, written = blocks[0]
+            page = store.pages.get(file << 32 | number)
+            if page is None or flags & BEGINS_PAGE:
+                page = store.begin(file << 32 | number, lsn, image, compression)
+            if image:  # It shows the page after the change.
+                written = b""
+            other_page = self._last_page(lsn, file, blocks[1:])
+        action = kind & ~NEW_PAGE
         if action in UPDATES:
             return [self._update(other_page or page, page, written, main)]
         if action == DELETE:
@@ -167,7 +171,7 @@ class HeapReader:
                 continue
             key = file << 32 | number
             page = self._store.pages.get(key)
-            if page is None or image or flags & WILL_INIT:
+            if page is None or flags & BEGINS_PAGE:
                 page = self._store.begin(key, lsn, image, compression)
         return page
 
