@@ -60,9 +60,9 @@ class Running(NamedTuple):
 
 def read_ending(record: bytes, xid: int, kind: int, major: int) -> Ending:
     if not kind & HAS_DETAILS:  # Its time is all its data.
-        return Ending([xid], EPOCH + MICROSECOND * TIME.unpack_from(record, -TIME.size)[0], [], set())
+        return Ending([xid], time_of(*TIME.unpack_from(record, -TIME.size)), [], set())
     _, main = split_record(record, major)
-    time = EPOCH + MICROSECOND * TIME.unpack_from(main)[0]
+    time = time_of(*TIME.unpack_from(main))
     (details,) = NUMBER.unpack_from(main, 8)
     position = 20 if details & DATABASE else 12
     widths = {SAVEPOINTS: 4, FILES: 12, STATISTICS: 16 if major >= 18 else 12, INVALIDATIONS: 16}
@@ -96,18 +96,18 @@ def is_plain(data: bytes, start: int, kind: int) -> bool:
     )
 
 
-def plain_endings(batch: Batch) -> tuple[set[int], tuple[datetime, datetime] | None]:
-    """Return quickly the IDs of most of a batch's plain endings, and their first and last time, if any."""
+def plain_endings(batch: Batch) -> dict[int, int]:
+    """Return quickly the IDs of most of a batch's plain endings, each with its time for `time_of`."""
     data = batch.data
-    xids = set()
-    times: list[int] = []
+    times = {}
     for _, start, _, xid, kind, _ in batch.records:
         if kind in ENDINGS and data[start + 24] == SHORT_DATA and is_plain(data, start, kind):
-            xids.add(xid)
-            times += TIME.unpack_from(data, start + 26)
-    if not times:
-        return xids, None
-    return xids, (EPOCH + MICROSECOND * min(times), EPOCH + MICROSECOND * max(times))
+            (times[xid],) = TIME.unpack_from(data, start + 26)
+    return times
+
+
+def time_of(microseconds: int) -> datetime:
+    return EPOCH + MICROSECOND * microseconds
 
 
 def read_checkpoint(record: bytes, major: int) -> Checkpoint:

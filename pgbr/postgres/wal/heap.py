@@ -89,6 +89,21 @@ def positions_in(lsn: int, kind: int, record: bytes, major: int) -> list[Positio
     return [("", f"({page},{number})", False)]
 
 
+def row_writers(batch: Batch, kind: int, major: int) -> list[int]:
+    """Return a transaction's ID for each of the `positions_in` a batch, whose records all have this kind."""
+    data = batch.data
+    action = kind & ~NEW_PAGE
+    if action in UPDATES:
+        return [header[3] for header in batch.records]
+    xids = []
+    for lsn, start, length, xid, _, _ in batch.records:
+        if action != INSERT:
+            xids += [xid] * len(positions_in(lsn, kind, data[start : start + length], major))
+        elif not data[start + length - 1] & IS_SPECULATIVE:  # The record ends with its flags.
+            xids.append(xid)
+    return xids
+
+
 def inserted_row(kind: int, record: bytes, major: int) -> bytes | None:
     """Return the column data of a record's row if it is a plain INSERT, and otherwise None."""
     if kind & ~NEW_PAGE != INSERT:

@@ -2,8 +2,8 @@
 
 Steps link the successive versions of a row. The table "followed_rows" has each row that a selected
 transaction changed, with its first and last step. A position is reused once its version is gone, so a step
-continues the one that created a version at its position most recently. For each step, the table "members" has
-the first step of the same row.
+continues the one that created a version at its position most recently. For each step of such a row, the table
+"members" has the row's first step.
 """
 
 from __future__ import annotations
@@ -40,9 +40,17 @@ CREATE UNLOGGED TABLE links AS SELECT previous, lsn FROM (
     ) AS events WINDOW w AS (PARTITION BY file, tid ORDER BY lsn)
 ) AS ordered WHERE follows_creation AND NOT creates;
 CREATE UNIQUE INDEX ON links (previous);
+CREATE INDEX ON links (lsn);
 ANALYZE links;
-CREATE UNLOGGED TABLE members AS WITH RECURSIVE members (head, lsn) AS (
-    SELECT lsn, lsn FROM steps WHERE NOT EXISTS (SELECT FROM links WHERE links.lsn = steps.lsn)
+CREATE UNLOGGED TABLE members AS WITH RECURSIVE selected AS (
+    SELECT lsn FROM steps JOIN commits USING (xid) WHERE is_selected
+), earlier (lsn) AS (
+    SELECT previous FROM links JOIN selected USING (lsn)
+    UNION SELECT previous FROM earlier,
+        LATERAL (SELECT previous FROM links WHERE lsn = earlier.lsn LIMIT 1) link
+), members (head, lsn) AS (
+    SELECT lsn, lsn FROM (TABLE selected UNION TABLE earlier) AS reached
+    WHERE NOT EXISTS (SELECT FROM links WHERE links.lsn = reached.lsn)
     UNION ALL
     SELECT head, next.lsn FROM members,
         LATERAL (SELECT lsn FROM links WHERE previous = members.lsn LIMIT 1) next
@@ -50,7 +58,7 @@ CREATE UNLOGGED TABLE members AS WITH RECURSIVE members (head, lsn) AS (
 ANALYZE members;
 CREATE UNLOGGED TABLE followed_rows AS
 SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_interleaved
-FROM members JOIN steps USING (lsn) JOIN commits USING (xid) GROUP BY head HAVING bool_or(is_selected);
+FROM members JOIN steps USING (lsn) JOIN commits USING (xid) GROUP BY head;
 ANALYZE followed_rows
 """
 POSITIONS = {

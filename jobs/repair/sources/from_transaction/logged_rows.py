@@ -11,6 +11,7 @@ from __future__ import annotations
 import marshal
 import os
 import tempfile
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -28,6 +29,7 @@ from pgbr.postgres.wal.walker import Batch
 
 MAX_CHUNKS = 500_000  # without a replay. They hold up to 1 GB, and the place of each is kept in memory.
 CHUNK_BYTES = 1996
+MIN_SKIPPED_BYTES = 4 * 2**20  # Skipping less is not worth downloading a segment twice.
 
 ValueKey = tuple[int, int]  # a TOAST table's file, and a value's ID
 Chunk = tuple[int, int, bytes]  # a value's ID, the chunk's number, and its content
@@ -64,18 +66,21 @@ class Version(NamedTuple):
 class LoggedRows:
     """Reads the WAL of `route` up to `end_lsn`. `folder` is for temporary files.
 
-    `watch` sees each batch once. With `read_live`, a row has all its large values or is left out.
+    `checkpoints` are pairs of a record's LSN and its redo point, in order. They allow skipping the WAL
+    between wanted rows. `watch` sees each batch once, and all before the first of those checkpoints.
+    With `read_live`, a row has all its large values or is left out.
     """
 
     route: Route
     end_lsn: int
     folder: Path
     control: JobControl
+    checkpoints: Sequence[tuple[int, int]]
     watch: Callable[[Batch], None] | None = None
     read_live: ReadLive | None = None
 
     def read(
-        self, start_lsn: int, wanted: Iterable[tuple[int, bool]], layouts: Mapping[int, Layout]
+        self, start_lsn: int, wanted: Callable[[], Iterable[tuple[int, bool]]], layouts: Mapping[int, Layout]
     ) -> Iterator[Version]:
         """Yield those of the `wanted` versions that the WAL shows. They must be sorted by their LSN."""
         with (
@@ -84,8 +89,9 @@ class LoggedRows:
         ):
             large_values = _LargeValues(chunks, self.read_live)
             waiting_count = 0
-            with closing(self._changes(start_lsn, layouts, self.watch)) as changes:
-                for version in _find(wanted, changes):
+            spans = self._spans(start_lsn, (lsn for lsn, _ in wanted()))
+            with closing(self._changes(spans, layouts, self.watch)) as changes:
+                for version in _find(wanted(), changes):
                     try:
                         has_pointers = large_values.request(version.row, layouts[version.file])
                     except WrongLayout:
@@ -96,7 +102,7 @@ class LoggedRows:
                     else:
                         yield version
             if waiting_count:
-                large_values.collect(self._changes(start_lsn, large_values.files))
+                large_values.collect(self._changes([range(start_lsn, self.end_lsn)], large_values.files))
             waiting.seek(0)
             for _ in range(waiting_count):
                 version = Version._make(marshal.load(waiting))  # noqa: S302  # nosec B302  # written above
@@ -104,12 +110,33 @@ class LoggedRows:
                 if row is not None:
                     yield version._replace(row=row)
 
+    def _spans(self, start_lsn: int, lsns: Iterable[int]) -> list[range]:
+        """Return the WAL that leads from a redo point to each of the ascending LSNs.
+
+        Earlier WAL would add nothing, because `HeapReader` forgets its pages at a checkpoint.
+        """
+        starts = [start_lsn, *(redo for _, redo in self.checkpoints)]
+        ends = [*(lsn for lsn, _ in self.checkpoints), self.end_lsn]
+        spans = [range(start_lsn, max(start_lsn, ends[0]))]
+        for lsn in lsns:
+            if lsn < spans[-1].stop:
+                continue
+            place = bisect_right(ends, lsn)
+            start = starts[place]
+            if start < spans[-1].stop + MIN_SKIPPED_BYTES:
+                start = spans.pop().start
+            spans.append(range(start, ends[place]))
+        return spans
+
     def _changes(
-        self, start_lsn: int, files: Container[int], watch: Callable[[Batch], None] | None = None
+        self, spans: list[range], files: Container[int], watch: Callable[[Batch], None] | None = None
     ) -> Generator[LoggedChange, None, None]:
         major = self.route.target.server.major or 0
-        with closing(read_route(self.route, start_lsn, self.end_lsn, self.folder, self.control)) as batches:
-            yield from changes_in(_watched(batches, watch) if watch else batches, files, self.folder, major)
+        for span in spans:
+            with closing(read_route(self.route, span.start, span.stop, self.folder, self.control)) as batches:
+                yield from changes_in(
+                    _watched(batches, watch) if watch else batches, files, self.folder, major
+                )
 
 
 def _watched(batches: Iterable[Batch], watch: Callable[[Batch], None]) -> Iterator[Batch]:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from pathlib import Path
 from shutil import copyfile
-from typing import IO
 
 from jobs.catalog.storages import require_reachable
 from jobs.errors import ServiceError
@@ -19,15 +18,13 @@ from jobs.pitr.transactions.summary import TransactionId
 from jobs.pitr.windows import plan_commit
 from jobs.repair.engine.model.changes import Side
 from jobs.repair.sources.from_transaction import refusals
-from jobs.repair.sources.from_transaction.steps import Steps, first_commits
-from jobs.repair.sources.from_transaction.unselected import MIN_MARGIN, UnselectedRows
+from jobs.repair.sources.from_transaction.set_reader import SetReader, write_commit
+from jobs.repair.sources.from_transaction.steps import Steps
+from jobs.repair.sources.from_transaction.unselected import UnselectedRows
 from jobs.repair.sources.from_transaction.wal import Commit, TransactionWal
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
-from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.wal import control_records as records
-from pgbr.postgres.wal.walker import Batch, parsing
 
 # This includes the system columns, whose rows keep the ID of the transaction that created the table.
 COLUMN_DEFINERS = """
@@ -41,7 +38,7 @@ class Selected:
 
     `routes` lead to the first and to the last of them. The job's directory `folder` has the output of `Steps`
     in "steps", and the rows of the table of that name (see `followed_rows`) in "commits". Only a set has
-    the `unselected` rows between its commits.
+    the `unselected` rows between its commits, and the `checkpoints` there as in `LoggedRows`.
     """
 
     commits: list[Commit]
@@ -50,6 +47,7 @@ class Selected:
     routes: dict[Side, Route]
     folder: Path
     unselected: UnselectedRows | None = None
+    checkpoints: Sequence[tuple[int, int]] = ()
 
     @property
     def is_several(self) -> bool:
@@ -69,12 +67,12 @@ class Selected:
         A table counts only if it got its columns and its parent before any selected transaction wrote to it.
         The definition that `session` shows then applies to all of its selected changes.
         """
-        definers = session.execute(COLUMN_DEFINERS, [list(files)]).fetchall()
+        definers = [(oid, str(xid)) for oid, xid in session.execute(COLUMN_DEFINERS, [list(files)])]
         commit_lsns = dict.fromkeys((xid for _, xid in definers), inf)
         with (self.folder / "commits").open(encoding="ascii") as lines:
             for xid, _, lsn in map(str.split, lines):
-                if int(xid) in commit_lsns:
-                    commit_lsns[int(xid)] = int(lsn)
+                if xid in commit_lsns:
+                    commit_lsns[xid] = int(lsn)
         return files.keys() - {oid for oid, xid in definers if commit_lsns[xid] >= self.files[files[oid]]}
 
     def copy_to(self, server: TemporaryServer) -> None:
@@ -105,15 +103,10 @@ def read_selected(
         (folder / "steps").open("w", encoding="ascii") as steps_file,
         (folder / "commits").open("w", encoding="ascii") as commits_file,
     ):
-        reader = _SetReader(TransactionWal(routes["new"], folder, control), ids, steps_file, commits_file)
-        commits = reader.read(first)
-    commit_lsns: dict[int, int] = {}
-    for commit in commits:
-        commit_lsns |= dict.fromkeys(commit.xids, commit.stop.lsn)
-    files = first_commits(folder / "steps", commit_lsns)
-    with refusals.as_refusal(None):
+        reader = SetReader(TransactionWal(routes["new"], folder, control), ids, steps_file, commits_file)
+        commits, files = reader.read(first)
         refusals.require_plain(commits, reader.steps, files)
-    return Selected(commits, files, reader.steps, routes, folder, reader.unselected)
+    return Selected(commits, files, reader.steps, routes, folder, reader.unselected, reader.checkpoints)
 
 
 def _plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -> Route:
@@ -127,64 +120,9 @@ def _plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -
 
 def _read_one(wal: TransactionWal, commit: Commit) -> Steps:
     with (wal.folder / "commits").open("w", encoding="ascii") as output:
-        _write_commit(output, commit.xids, commit.stop.lsn, is_selected=True)
+        write_commit(output, commit.xids, commit.stop.lsn, is_selected=True)
     with (wal.folder / "steps").open("w", encoding="ascii") as output, refusals.as_refusal(commit):
         steps = Steps(output, commit.xids, wal.major)
         wal.read([commit.transaction], steps.read)
         refusals.require_rows(commit, steps)
     return steps
-
-
-class _SetReader:
-    """Writes the steps of all transactions, and the list of those that committed among the selected ones."""
-
-    def __init__(
-        self, wal: TransactionWal, ids: Sequence[TransactionId], steps_file: IO[str], commits_file: IO[str]
-    ) -> None:
-        self.unselected = UnselectedRows()
-        self.steps = Steps(steps_file, None, wal.major, self.unselected)
-        self._wal = wal
-        self._ids = ids
-        self._commits_file = commits_file
-        self._missing = {(one.commit_lsn, one.xid): one for one in ids[:-1]}
-        self._found: list[Commit] = []
-
-    def read(self, first: Commit) -> list[Commit]:
-        """Return the selected commits in order, or raise `JobFailed` if the WAL lacks one."""
-        last = self._wal.read_commit(self._ids[-1])
-        # An unselected transaction may have begun before the first commit, and its rows must precede its own.
-        self._wal.read(self._ids, self._read_batch, first.time - MIN_MARGIN)
-        if self._missing:
-            raise JobFailed(
-                f"The WAL that leads to {last.transaction} has no commit of the transaction "
-                f"{next(iter(self._missing.values()))}. `{command('pitr transactions')}` lists the IDs."
-            )
-        _write_commit(self._commits_file, last.xids, last.stop.lsn, is_selected=True)
-        return [*self._found, last]
-
-    def _read_batch(self, batch: Batch) -> None:
-        self.steps.read(batch)
-        first_lsn = self._ids[0].commit_lsn
-        major = self._wal.major
-        with parsing(batch):
-            for lsn, start, length, xid, kind, _ in batch.records:
-                if kind not in records.ENDINGS:
-                    continue
-                ending = records.read_ending(batch.data[start : start + length], xid, kind, major)
-                if kind in records.COMMITS and lsn >= first_lsn:
-                    self._add_commit(lsn, length, ending)
-                else:
-                    self.unselected.end(ending.xids, None)
-
-    def _add_commit(self, lsn: int, length: int, ending: records.Ending) -> None:
-        selected = self._missing.pop((lsn, ending.xids[0]), None)
-        _write_commit(self._commits_file, ending.xids, lsn, is_selected=selected is not None)
-        if selected:
-            self._found.append(self._wal.as_commit(selected, ending, length))
-        is_counted = selected is None and self.steps.own.isdisjoint(ending.xids)
-        self.unselected.end(ending.xids, ending.time if is_counted else None)
-
-
-def _write_commit(output: IO[str], xids: Iterable[int], lsn: int, *, is_selected: bool) -> None:
-    for xid in xids:
-        output.write(f"{xid}\t{is_selected}\t{lsn}\n")

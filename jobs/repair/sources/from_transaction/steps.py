@@ -7,11 +7,9 @@ whether the row moves to another partition, and the transaction's ID. NULL is em
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Mapping
-from pathlib import Path
+from collections.abc import Container
 from typing import IO
 
-from jobs.repair.sources.from_transaction.unselected import UnselectedRows
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import heap
 from pgbr.postgres.wal.records import oid_and_name
@@ -27,39 +25,29 @@ VERBS |= {kind: "updated" for kind in heap.WRITE_KINDS if kind & ~heap.NEW_PAGE 
 VERBS[heap.DELETE] = "deleted"
 
 
-def first_commits(path: Path, commit_lsns: Mapping[int, int]) -> dict[str, int]:
-    """Return the files that the transactions in `commit_lsns` wrote to, each with the first such commit."""
-    files: dict[str, int] = {}
-    with path.open(encoding="ascii") as lines:
-        for line in lines:
-            fields, _, xid = line.rpartition("\t")
-            if lsn := commit_lsns.get(int(xid)):
-                file = fields.split("\t")[1]
-                files[file] = min(lsn, files.get(file, lsn))
-    return files
+def file_name(file: int) -> str:
+    database_oid, filenode = split_file_key(file)
+    return f"{database_oid}/{filenode}"
+
+
+def is_pg_class(file: int) -> bool:
+    return split_file_key(file)[1] == PG_CLASS
 
 
 class Steps:
     """Writes the steps of the transaction with the IDs `xids`, or of all, to `output`, and sums them up.
 
     `creators` are the IDs that created a file, and `own` those that created one of the tables in which pgbr
-    keeps rows for Undo. Each step is also counted in `unselected`, if that is given.
+    keeps rows for Undo.
     """
 
-    def __init__(
-        self,
-        output: IO[str],
-        xids: Container[int] | None,
-        major: int,
-        unselected: UnselectedRows | None = None,
-    ) -> None:
+    def __init__(self, output: IO[str], xids: Container[int] | None, major: int) -> None:
         self.creators: set[int] = set()
         self.own: set[int] = set()
         self.count = 0
         self._output = output
         self._xids = xids
         self._major = major
-        self._unselected = unselected
         self._file_names: dict[int, str] = {}
         self._class_files: set[int] = set()
         self._kinds: set[int] = set()
@@ -80,7 +68,6 @@ class Steps:
         """Add the transaction's records in a batch, or raise `UnreadableWal`."""
         xids = self._xids
         names = self._file_names
-        unselected = self._unselected
         major = self._major
         lines = []
         with parsing(batch):
@@ -101,15 +88,12 @@ class Steps:
                     )
                     position += 1  # Each row takes several bytes of its record, so these are unique too.
                     self._kinds.add(kind)
-                    if unselected:
-                        unselected.add_row(xid, (file, VERBS[kind]))
         self.count += len(lines)
         self._output.write("".join(lines))
 
     def _add_file(self, file: int) -> str:
-        database_oid, filenode = split_file_key(file)
-        self._file_names[file] = f"{database_oid}/{filenode}"
-        if filenode == PG_CLASS:
+        self._file_names[file] = file_name(file)
+        if is_pg_class(file):
             self._class_files.add(file)
         return self._file_names[file]
 

@@ -6,11 +6,11 @@ after them takes more WAL.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 
 from jobs.pitr.recovery.target import RecoveryTarget
 from jobs.pitr.transactions.scan import read_commits, scan_starts, span_of
@@ -18,6 +18,7 @@ from jobs.pitr.windows import chains_of
 from jobs.repair.engine.model.changes import OtherChanges
 from jobs.repair.sources.from_transaction.wal import Commit
 from jobs.runtime.control import JobControl
+from pgbr.postgres.wal.control_records import time_of
 from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.walker import file_key
 
@@ -43,9 +44,28 @@ class UnselectedRows:
         self._open: dict[int, dict[FileAndKind, int]] = defaultdict(dict)
         self._totals: dict[FileAndKind, _Total] = {}
 
-    def add_row(self, xid: int, key: FileAndKind) -> None:
-        counts = self._open[xid]
-        counts[key] = counts.get(key, 0) + 1
+    def add_rows(self, key: FileAndKind, xids: list[int], commits: Mapping[int, int]) -> None:
+        """Add a row for each ID. Those in `commits`, as from `plain_endings`, need no call of `end`."""
+        times = list(filter(None, map(commits.get, xids)))
+        if times:
+            self._count(key, len(times), time_of(min(times)))
+            self._count(key, 0, time_of(max(times)))
+        if len(times) < len(xids):
+            for xid, rows in Counter(filterfalse(commits.__contains__, xids)).items():
+                counts = self._open[xid]
+                counts[key] = counts.get(key, 0) + rows
+
+    def end_plain(self, commits: Mapping[int, int]) -> None:
+        """Count the rows that these transactions had before their commits were known."""
+        for xid in self._open.keys() & commits.keys():
+            self.end([xid], time_of(commits[xid]))
+
+    def files_of(self, xids: Iterable[int]) -> set[int]:
+        """Return the files that a transaction has written to, unless it was ended."""
+        files: set[int] = set()
+        for xid in xids:
+            files.update(file for file, _ in self._open.get(xid, ()))
+        return files
 
     def end(self, xids: Iterable[int], time: datetime | None) -> None:
         """End a transaction. Without the `time` of a commit, its rows do not count."""

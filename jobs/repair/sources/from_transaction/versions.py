@@ -8,6 +8,7 @@ composite value is stored like a row, so `as_row`, which returns its argument un
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
 from psycopg import sql
@@ -37,7 +38,7 @@ def load(
     session.execute(sql.SQL(COPY_WANTED).format(path=str(spool)))
     with session.cursor().copy("COPY versions FROM STDIN (FORMAT binary)") as copy:
         copy.set_types(["int8", "bool", "int8", "bytea"])
-        for lsn, is_new, file, row in wal.read(start_lsn, _wanted_in(spool), layouts):
+        for lsn, is_new, file, row in wal.read(start_lsn, partial(_wanted_in, spool), layouts):
             layout = layouts[file]
             copy.write_row((lsn, is_new, layout.relation, composites.as_composite(layout.row_type, row)))
     session.execute("ANALYZE wanted, versions (lsn, is_new, relation)")

@@ -53,14 +53,15 @@ class RecordFilter:
     def _without_distant(self, batch: Batch) -> Batch:
         """Leave out all plain transactions if none of them is within the margin, as in most batches."""
         with parsing(batch):
-            xids, period = records.plain_endings(batch)
-        if period is None:
-            return batch
-        first, last = period
+            times = records.plain_endings(batch)
+            if not times:
+                return batch
+            first = records.time_of(min(times.values()))
+            last = records.time_of(max(times.values()))
         half = (last - first) / 2
         if self.distance(first + half) <= self.margin + half:
             return batch
-        xids -= self._open
+        xids = times.keys() - self._open
         return Batch(batch.data, [header for header in batch.records if header[3] not in xids])
 
     def _unwanted(

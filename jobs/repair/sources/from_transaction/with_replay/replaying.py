@@ -46,7 +46,9 @@ class Replay:
         if not selected.is_several:
             return from_part(Wanted(), self._read_one, self.control, self.progress.log_tail.add)
         end_lsn = selected.commits[-1].stop.lsn
-        logged_rows = LoggedRows(selected.routes["new"], end_lsn, selected.folder, self.control)
+        logged_rows = LoggedRows(
+            selected.routes["new"], end_lsn, selected.folder, self.control, selected.checkpoints
+        )
         reader = RowReader(selected, logged_rows)
         for side in SIDES:  # Each side is recovered separately, from its nearest base backup.
             from_part(Wanted(), partial(self._read, reader, [side]), self.control, self.progress.log_tail.add)

@@ -186,7 +186,9 @@ class _Reader:
             self.progress.advance(batch.records[-1][0] - start_lsn)
 
         read_live = partial(self.live.read_chunks, first.transaction.xid)
-        wal = LoggedRows(route, last.stop.lsn, selected.folder, self.live.control, watch, read_live)
+        wal = LoggedRows(
+            route, last.stop.lsn, selected.folder, self.live.control, selected.checkpoints, watch, read_live
+        )
         database_oid = self.definitions.catalog.database_oid
         layouts = {}
         for leaf, row_type in types.items():
