@@ -19,7 +19,7 @@ from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys,
 from jobs.repair.engine.staging.fit import live_tables
 from jobs.repair.engine.tables.key_columns import SequenceColumn, sequence_columns_by_table
 from jobs.repair.keys import truncations
-from jobs.repair.keys.key_history import KeyHistory, keys_in_doubt, position_in
+from jobs.repair.keys.key_history import KeyHistory, by_sequence, keys_in_doubt
 from jobs.repair.keys.old_keys import OldKeys
 from jobs.repair.keys.sequence_log import SequenceLog
 from jobs.repair.keys.verdict import Reason, judge
@@ -83,14 +83,16 @@ class KeyEvidence:
             return ""
         with read_only_transaction(self._lock.require_target_session()) as session:
             old = OldKeys(session, changes)
+            estimates = by_sequence(changes.estimated)
             for oid, keys in sequence_columns_by_table(session, list(old.holders)).items():
                 for key in keys:
-                    if reason := self._needs_position(session, old, oid, key):
+                    if reason := self._needs_position(session, old, oid, key, estimates.get(key.sequence)):
                         return reason
         return ""
 
-    def _needs_position(self, session: Session, old: OldKeys, oid: int, key: SequenceColumn) -> str:
-        now = position_in(old.changes.estimated, key)
+    def _needs_position(
+        self, session: Session, old: OldKeys, oid: int, key: SequenceColumn, now: int | None
+    ) -> str:
         if now is None:
             return ""
         numbers = (number for part in ("old", "own_old") for _, number in old.numbers(oid, key, part))
@@ -141,12 +143,13 @@ class KeyEvidence:
         if not (self.log.is_backup or self.log.is_complete):
             return changes
         positions = {position.key: position for position in changes.sequences}
+        sources = by_sequence(changes.sequences)
         issued = []
         with read_only_transaction(self._lock.require_target_session()) as session:
             ascending = list(_ascending_sequences(session, changes))
             current = sequences.last_issued(session, [key.sequence for _, key in ascending])
             for table, key in ascending:
-                source = position_in(changes.sequences, key)
+                source = sources.get(key.sequence)
                 if self.log.is_backup and source is None:  # The dump has it under another name.
                     continue
                 highest = self.log.ever_passed(key, source)

@@ -31,7 +31,7 @@ from jobs.repair.decoding.catalog import (
     Table,
     find_table,
     read_catalog,
-    read_table,
+    read_tables,
     tables_to_search,
 )
 from jobs.repair.decoding.decoder import Decoder
@@ -182,7 +182,7 @@ def _read_live(
 def _read_named_table(server: PitrServer, session: Session, catalog: Catalog, query: HistoryQuery) -> _Live:
     name = query.table
     try:
-        table = read_table(session, catalog, find_table(catalog, name))
+        (table,) = read_tables(session, catalog, [find_table(catalog, name)])
     except NoSuchTable:
         limits.refuse_dropped(server, catalog, name)
         raise
@@ -197,9 +197,8 @@ def _add_all_tables(session: Session, live: _Live) -> None:
     unlogged = []
     identifier = read_identifier(live.query.search)
     fixed_length = len(identifier.stored) if identifier and identifier.fixed_type else None
-    for oid in tables_to_search(session, live.catalog, fixed_length):
-        table = read_table(session, live.catalog, oid)
-        if table.relations[oid].is_logged:
+    for table in read_tables(session, live.catalog, tables_to_search(session, live.catalog, fixed_length)):
+        if table.relations[table.oid].is_logged:
             live.tables.append(table)
         else:
             unlogged.append(".".join(table.name))
@@ -231,7 +230,8 @@ class _Reader:
         ):
             decoder = Decoder(session, self.live.catalog)
             catalog = read_catalog(session)
-            tables = [(live, read_table(session, catalog, live.oid)) for live in self.live.tables]
+            earlier = read_tables(session, catalog, [live.oid for live in self.live.tables])
+            tables = list(zip(self.live.tables, earlier, strict=True))
             name = recovered.databases.get(database_oid)
             is_private = name is None or is_temporary_name(name)
             follow = partial(self._followers, tables, decoder, is_private=is_private)

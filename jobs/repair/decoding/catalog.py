@@ -32,11 +32,11 @@ SELECT DISTINCT attrelid FROM pg_attribute
 WHERE (attlen < 0 OR attlen = %s) AND attnum > 0 AND attrelid NOT IN (SELECT inhrelid FROM pg_inherits)
 """
 RELATIONS = """
-WITH RECURSIVE tree (oid, attached_by) AS (
-    SELECT %s::oid, 0::bigint
-    UNION SELECT inhrelid, i.xmin::text::bigint FROM pg_inherits i JOIN tree ON inhparent = tree.oid
+WITH RECURSIVE tree (root, oid, attached_by) AS (
+    SELECT root, root, 0::bigint FROM unnest(%s::oid[]) AS root
+    UNION SELECT root, inhrelid, i.xmin::text::bigint FROM pg_inherits i JOIN tree ON inhparent = tree.oid
 )
-SELECT c.oid, c.relfilenode, c.reltoastrelid, coalesce(toast.relfilenode, 0),
+SELECT root, c.oid, c.relfilenode, c.reltoastrelid, coalesce(toast.relfilenode, 0),
     c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.relispartition,
     c.relkind <> 'r' OR c.relam = (SELECT oid FROM pg_am WHERE amname = 'heap'),
     c.relkind = 'p' OR c.relhassubclass,
@@ -62,10 +62,10 @@ SELECT attrelid, {name_bytes("CASE WHEN attisdropped OR attgenerated = 'v' THEN 
     xmin::text::bigint
 FROM pg_attribute WHERE attrelid = ANY (%s::oid[]) AND attnum > 0 ORDER BY attrelid, attnum
 """
-KEY = """
-SELECT (indkey::int2[])[:indnkeyatts - 1] FROM pg_index
-WHERE indrelid = %s AND indisunique AND indpred IS NULL AND indexprs IS NULL
-ORDER BY indisprimary DESC, indisreplident DESC, indexrelid LIMIT 1
+KEYS = """
+SELECT DISTINCT ON (indrelid) indrelid, (indkey::int2[])[:indnkeyatts - 1] FROM pg_index
+WHERE indrelid = ANY (%s::oid[]) AND indisunique AND indpred IS NULL AND indexprs IS NULL
+ORDER BY indrelid, indisprimary DESC, indisreplident DESC, indexrelid
 """
 DOMAINS = "SELECT oid, typbasetype FROM pg_type WHERE typtype = 'd'"
 # The types of the fields of each composite type, and of each row type that is in use. A dropped field has 0.
@@ -141,6 +141,10 @@ class Catalog:
     labels: list[tuple[int, int, float, str]]
     settings: dict[str, str]
 
+    @cached_property
+    def names(self) -> dict[int, RelationKey]:
+        return {oid: name for name, oid in self.tables.items()}
+
 
 @dataclass(frozen=True)
 class Table:
@@ -158,7 +162,7 @@ class Table:
 
     @cached_property
     def name(self) -> RelationKey:
-        return next(name for name, oid in self.catalog.tables.items() if oid == self.oid)
+        return self.catalog.names[self.oid]
 
     @cached_property
     def columns(self) -> dict[str, Column]:
@@ -207,19 +211,29 @@ def tables_to_search(session: Session, catalog: Catalog, fixed_length: int | Non
     return [oid for name, oid in catalog.tables.items() if oid in found and not is_undo_table(*name)]
 
 
-def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
-    if oid not in catalog.tables.values():
+def read_tables(session: Session, catalog: Catalog, oids: list[int]) -> list[Table]:
+    """Return the tables in the order of their OIDs in `oids`."""
+    existing = [oid for oid in oids if oid in catalog.names]
+    rows = session.execute(RELATIONS, [existing]).fetchall()
+    columns = read_columns(session, [member for _, member, *_ in rows])
+    trees: dict[int, dict[int, Relation]] = {oid: {} for oid in oids}
+    for root, member, *facts in rows:
+        trees[root][member] = Relation(columns[member], *facts)
+    keys = dict(session.execute(KEYS, [existing]))
+    return [_as_table(session, catalog, oid, trees[oid], keys.get(oid, [])) for oid in oids]
+
+
+def _as_table(
+    session: Session, catalog: Catalog, oid: int, relations: dict[int, Relation], key_numbers: list[int]
+) -> Table:
+    if not relations:
         return Table(catalog, oid, {}, [], {})
-    relations = {member: Relation([], *facts) for member, *facts in session.execute(RELATIONS, [oid])}
-    for member, columns in read_columns(session, list(relations)).items():
-        relations[member].columns.extend(columns)
-    (numbers,) = session.execute(KEY, [oid]).fetchone() or ([],)
-    key = [relations[oid].columns[number - 1].name for number in numbers]
+    key = [relations[oid].columns[number - 1].name for number in key_numbers]
     similar = {}
     if relations[oid].is_parent:
         similar = dict(session.execute(SIMILAR_TABLES, {"oid": oid, "members": list(relations)}))
     is_compressed = False
-    if any(is_chunk(*name) for name, member in catalog.tables.items() if member in relations):
+    if any(is_chunk(*catalog.names[member]) for member in relations if member in catalog.names):
         others = dict(session.execute(SIMILAR_TABLES, {"oid": oid, "members": []}))
         is_compressed = bool(session.execute(HAS_COLUMN, [list(others), COMPRESSED_COLUMN]).rowcount)
     return Table(catalog, oid, relations, key, similar, is_compressed)

@@ -10,7 +10,7 @@ from psycopg import errors
 
 from jobs.repair.engine.keys.key_sequences import is_advanced_by
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys
-from jobs.repair.engine.tables.catalog import Description, describe_all, filenodes_of, quoted
+from jobs.repair.engine.tables.catalog import Description, describe_all, quoted
 from jobs.repair.engine.tables.column_types import INTEGER_BITS
 from jobs.repair.engine.tables.key_columns import (
     SequenceColumn,
@@ -19,6 +19,7 @@ from jobs.repair.engine.tables.key_columns import (
     numbered_key,
     sequence_columns_by_table,
 )
+from jobs.repair.engine.tables.partitions import rows_by_table
 from jobs.repair.keys.old_keys import OldKeys
 from jobs.repair.keys.sequence_log import SequenceLog, SetBack
 from jobs.repair.keys.truncations import Restored
@@ -41,6 +42,17 @@ AGE_OF_INDEXES = """
 SELECT max(age(d.xmin)) FROM pg_index
 JOIN pg_depend d ON (classid, objid) = ('pg_class'::regclass, indexrelid) WHERE indrelid = %s::oid
 """
+FILENODES = "SELECT relfilenode::bigint FROM pg_class WHERE oid = member"
+
+
+class _Source:
+    """The parts of `Changes` that each table's facts need, in a form that is quick to look up."""
+
+    def __init__(self, changes: Changes) -> None:
+        self.identifiers = changes.source
+        self.positions = by_sequence(changes.sequences)
+        self.estimates = by_sequence(changes.estimated)
+        self.xids = set(changes.xids)
 
 
 @dataclass
@@ -78,7 +90,7 @@ class KeyHistory:
             if later is not None:
                 now = position_in(later, key)
             facts = self._collected.get(live.table.oid) or self._facts(
-                session, live, key, changes, now, ends_with_period=later is not None
+                session, live, key, _Source(changes), now, ends_with_period=later is not None
             )
             position = position_in(changes.sequences, key)
             if position is not None and facts.shows_numbers:
@@ -94,16 +106,26 @@ class KeyHistory:
         columns = sequence_columns_by_table(session, list(described))
         keys = {oid: numbered_among(live, columns[oid]) for oid, live in described.items()}
         positions = sequences.last_issued(session, [key.sequence for key in keys.values() if key])
+        filenodes = rows_by_table(session, FILENODES, described)
+        source = _Source(old.changes)
         for oid, live in described.items():
             if key := keys[oid]:
-                yield live, self._with_old_keys(session, live, key, positions.get(key.sequence), old)
+                facts = self._facts(session, live, key, source, positions.get(key.sequence))
+                files = [filenode for (filenode,) in filenodes[oid]]
+                yield live, self._with_old_keys(session, live, key, facts, old, files, source.xids)
             else:
                 yield live, Facts()
 
     def _with_old_keys(
-        self, session: Session, live: Description, key: SequenceColumn, now: int | None, old: OldKeys
+        self,
+        session: Session,
+        live: Description,
+        key: SequenceColumn,
+        facts: Facts,
+        old: OldKeys,
+        files: list[int],
+        xids: set[int],
     ) -> Facts:
-        facts = self._facts(session, live, key, old.changes, now)
         if facts.shows_numbers:
             set_backs = self.log.set_backs(session, key, is_restored=facts.restored_to is not None)
             facts = replace(facts, old_keys=_relevant_keys(old, live, key, facts, set_backs))
@@ -111,7 +133,7 @@ class KeyHistory:
         if recent := {number for number in facts.old_keys if number in passed}:
             deleted = old.deleted_among(live.table.oid, key, recent)
             has_signs = self.log.was_set_ahead(key) or _has_suspect_row(session, live, key, deleted)
-            has_signs = has_signs or self._may_have_lost(session, live, key, recent, old.changes.xids)
+            has_signs = has_signs or self._may_have_lost(session, live, key, recent, files, xids)
             facts = replace(facts, has_signs_of_import=has_signs)
         if self.log.is_backup and (self.log.error or not self.log.reaches_back):
             position = facts.then.highest
@@ -122,11 +144,16 @@ class KeyHistory:
         return facts
 
     def _may_have_lost(
-        self, session: Session, live: Description, key: SequenceColumn, numbers: set[int], xids: list[int]
+        self,
+        session: Session,
+        live: Description,
+        key: SequenceColumn,
+        numbers: set[int],
+        files: list[int],
+        xids: set[int],
     ) -> bool:
         """Return whether a row with one of these keys may have been deleted by others, and then replaced."""
-        files = filenodes_of(session, [live.table.oid])
-        if {self.log.deleters[file] for file in files if file in self.log.deleters} <= set(xids):
+        if {self.log.deleters[file] for file in files if file in self.log.deleters} <= xids:
             return False
         # The insert may be in WAL that was not read.
         if self.log.is_complete and not self.log.has_insert_after_delete(files):
@@ -148,17 +175,17 @@ class KeyHistory:
         session: Session,
         live: Description,
         key: SequenceColumn,
-        changes: Changes,
+        source: _Source,
         now: int | None,
         *,
         ends_with_period: bool = False,
     ) -> Facts:
         """Return the facts that need none of the source's rows. `now` is the sequence's last position."""
-        is_replaced = self.is_replaced(live.table, changes.source)
-        facts = self._positions(session, key, changes, now, is_replaced=is_replaced)
+        is_replaced = self.is_replaced(live.table, source.identifiers)
+        facts = self._positions(session, key, source, now, is_replaced=is_replaced)
         set_backs = self.log.set_backs(session, key, is_restored=is_replaced)
         if is_replaced:
-            position = position_in(changes.sequences, key)
+            position = source.positions.get(key.sequence)
             facts = replace(
                 facts, restored_to=self._restored_position(session, live, key, set_backs, position)
             )
@@ -175,7 +202,7 @@ class KeyHistory:
         )
 
     def _positions(
-        self, session: Session, key: SequenceColumn, changes: Changes, now: int | None, *, is_replaced: bool
+        self, session: Session, key: SequenceColumn, source: _Source, now: int | None, *, is_replaced: bool
     ) -> Facts:
         """Return the facts about a sequence's positions. `now` is None if it is unreadable."""
         facts = Facts(
@@ -186,8 +213,8 @@ class KeyHistory:
             shows_numbers=_shows_its_number(session, key, now or 1),
         )
         then = Range(facts.now, facts.now)
-        estimate = position_in(changes.estimated, key)
-        position = position_in(changes.sequences, key) if estimate is None else estimate
+        estimate = source.estimates.get(key.sequence)
+        position = source.positions.get(key.sequence) if estimate is None else estimate
         if position is not None:
             facts = replace(facts, ever_passed=self.log.ever_passed(key, position))
         # An estimate shows only that the sequence had not gone back by a preview, which matters in a gap.
@@ -233,6 +260,11 @@ def keys_in_doubt(live: Description, verdict: Verdict) -> ReissuedKeys | None:
         reached=verdict.reached,
         needs_difference=reason is Reason.UNSEEN,
     )
+
+
+def by_sequence(positions: Sequence[SequencePosition]) -> dict[RelationKey, int]:
+    """Return `position_in` for all sequences."""
+    return {one.key: one.last_issued for one in reversed(positions)}
 
 
 def position_in(positions: Collection[SequencePosition], key: SequenceColumn) -> int | None:

@@ -43,6 +43,8 @@ class OldKeys:
         self.changes = changes
         self.holders: dict[int, list[_Holder]] = defaultdict(list)
         self.exposed: set[int] = set()
+        self._places = {changed.oid: place for place, changed in enumerate(changes.tables)}
+        self._seen: set[tuple[int, int, frozenset[tuple[str, str]]]] = set()
         tables = {}
         is_set = changes.is_set
         for place, table in enumerate(live_tables(session, changes.tables)):
@@ -72,7 +74,9 @@ class OldKeys:
             columns = {other: child.columns.get(own, "") for own, other in pairs}
             holder = _Holder(child.place, columns, is_child=True)
             oid = link.parent.root
-            if holder not in self.holders[oid]:
+            identity = oid, child.place, frozenset(columns.items())
+            if identity not in self._seen:
+                self._seen.add(identity)
                 self.holders[oid].append(holder)
                 self.exposed.add(oid)
                 added.append((oid, holder))
@@ -109,11 +113,11 @@ class OldKeys:
 
     def deleted_among(self, oid: int, key: SequenceColumn, numbers: set[int]) -> set[int]:
         """Return those values of a table's key that the transactions deleted, and did not insert again."""
-        for place, changed in enumerate(self.changes.tables):
-            if changed.oid == oid:
-                old = numbers.intersection(one for _, one in self._numbers(place, key.name, key, "old"))
-                return old.difference(one for _, one in self._numbers(place, key.name, key, "new"))
-        return set()
+        place = self._places.get(oid)
+        if place is None:
+            return set()
+        old = numbers.intersection(one for _, one in self._numbers(place, key.name, key, "old"))
+        return old.difference(one for _, one in self._numbers(place, key.name, key, "new"))
 
     def _numbers(
         self, place: int, name: str | None, key: SequenceColumn, part: Part

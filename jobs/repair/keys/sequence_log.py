@@ -34,7 +34,9 @@ from pgbr.storage.base import StoreError
 INSERTS = frozenset({INSERT, MULTI_INSERT, INSERT | NEW_PAGE, MULTI_INSERT | NEW_PAGE})
 MAX_WAL_BYTES = 4 * 2**30  # This much WAL is searched for sequences that went back.
 EARLIER_WAL_BYTES = 32 * 2**20  # It starts before the source's time, as setval() acts before its commit.
-SEQUENCE_FILES = "SELECT unnest(ARRAY[oid, relfilenode])::bigint FROM pg_class WHERE relkind = 'S'"
+SEQUENCE_FILES = """
+SELECT unnest(ARRAY[oid, relfilenode])::bigint, oid::bigint FROM pg_class WHERE relkind = 'S'
+"""
 
 
 class SetBack(NamedTuple):
@@ -70,6 +72,7 @@ class SequenceLog:
     deleters: dict[int, int] = field(default_factory=dict)
     first_deletes: dict[int, int] = field(default_factory=dict)
     last_inserts: dict[int, int] = field(default_factory=dict)
+    _owners: dict[int, int] = field(default_factory=dict)  # the OID of each known file's sequence
 
     def read(
         self, server: PitrServer, since: datetime, database_oid: int, keys: Sequence[str], control: JobControl
@@ -163,9 +166,12 @@ class SequenceLog:
         """
         may_be_new = any(one.next_commit_at and not one.is_called for one in self.starts.get(key.oid, []))
         oldest = 0 if may_be_new and not is_restored else key.oid
-        left = {file for file in self.starts if oldest < file < key.filenode}
+        left = set()
+        if oldest < key.filenode:
+            left = {file for file in self.starts if oldest < file < key.filenode}
         if left:
-            left -= {file for (file,) in session.execute(SEQUENCE_FILES)}
+            self._owners = self._owners or dict(session.execute(SEQUENCE_FILES))
+            left = {file for file in left if self._owners.get(file, key.oid) == key.oid}
         if key.oid != key.filenode:
             left.add(key.oid)
         found = set(_set_backs_in(self.starts.get(key.filenode, []), key))

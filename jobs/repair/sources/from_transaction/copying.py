@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,9 @@ UPDATE pg_class SET relhasindex = false WHERE oid IN (SELECT relation FROM files
 UPDATE pg_statistic_ext SET stxrelid = 0 WHERE stxrelid IN (SELECT relation FROM files)
 """
 COLUMNS = f"""
-SELECT {name_bytes("attname")}, {name_bytes("format_type(atttypid, atttypmod)")}, attnum FROM pg_attribute
-WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum
+SELECT attrelid::bigint, {name_bytes("attname")}, {name_bytes("format_type(atttypid, atttypmod)")}, attnum
+FROM pg_attribute
+WHERE attrelid = ANY (%s::oid[]) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum
 """  # noqa: S608
 # The server completes these, because names may be in any encoding. OFFSET forces a lookup of each position.
 COPY_POSITIONS = """
@@ -39,7 +41,14 @@ LEFT JOIN pg_attribute a ON (a.attrelid, a.attnum) = (%(root)s, wanted.attnum)
 
 
 def stored_columns(session: Session, root: int) -> list[ChangedColumn]:
-    return [ChangedColumn(*map(decoded, row)) for row in session.execute(COLUMNS, [root])]
+    return stored_columns_by_table(session, [root])[root]
+
+
+def stored_columns_by_table(session: Session, roots: Iterable[int]) -> dict[int, list[ChangedColumn]]:
+    columns: dict[int, list[ChangedColumn]] = {root: [] for root in roots}
+    for root, *row in session.execute(COLUMNS, [list(columns)]):
+        columns[root].append(ChangedColumn(*map(decoded, row)))
+    return columns
 
 
 def copy_rows(

@@ -42,16 +42,17 @@ FROM (
 ) AS ends JOIN followed_rows USING (head) JOIN steps first ON first.lsn = first_lsn
 JOIN steps last ON last.lsn = last_lsn JOIN files ON files.file = first.file
 WHERE first.file = ANY ({files}) AND (first.old IS NOT NULL OR last.new IS NOT NULL);
+CREATE INDEX ON parts (root);
 ANALYZE parts;
 INSERT INTO wanted SELECT number, row_number, lsn, is_new, part FROM parts,
     LATERAL (VALUES (old_lsn, false, 'own_old'), (new_lsn, true, 'own_new')) AS sides (lsn, is_new, part)
 WHERE origin = 'wal' AND lsn IS NOT NULL
 """
 LAYOUT = """
-SELECT coalesce(pg_relation_filenode(reltoastrelid), 0)::bigint, ARRAY(
+SELECT oid::bigint, coalesce(pg_relation_filenode(reltoastrelid), 0)::bigint, ARRAY(
     SELECT ARRAY[attlen, CASE attalign WHEN 'c' THEN 1 WHEN 's' THEN 2 WHEN 'i' THEN 4 ELSE 8 END]
     FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 ORDER BY attnum), reltype::bigint
-FROM pg_class c WHERE oid = %s
+FROM pg_class c WHERE oid = ANY (%s::oid[])
 """
 MARK_UNREAD = """
 UPDATE parts SET origin = 'unread', number = row_number
@@ -105,10 +106,11 @@ def load_versions(session: Session, wal: LoggedRows, relations: Mapping[str, int
     ((first_lsn,),) = session.execute("SELECT min(lsn) FROM wanted")
     if first_lsn is None:
         return
+    described = {oid: rest for oid, *rest in session.execute(LAYOUT, [list(relations.values())])}
     layouts = {}
     for file, oid in relations.items():
         database_oid, filenode = map(int, file.split("/"))
-        ((toast_filenode, shapes, row_type),) = session.execute(LAYOUT, [oid])
+        toast_filenode, shapes, row_type = described[oid]
         key = file_key(database_oid, filenode)
         layouts[key] = Layout(oid, row_type, shapes, file_key(database_oid, toast_filenode))
     # The replay has succeeded, so the other rows can still be reverted.
@@ -127,18 +129,21 @@ def copy_commits(session: Session, root: int, spool: Path) -> None:
     session.execute(sql.SQL(COPY_COMMITS).format(root=root, path=str(spool)))
 
 
-def add_later_columns(session: Session, table: TableChanges, relation: int, old: Path, spool: Path) -> None:
+def add_later_columns(
+    session: Session, table: TableChanges, columns: list[ChangedColumn], relation: int, old: Path, spool: Path
+) -> None:
     """Add the columns that were created between the commits to a table and to its file of `old` rows.
 
-    The rows get the values that ADD COLUMN gave them, which a selected transaction may then have changed.
+    `columns` are those that it has after the commits. The rows get the values that ADD COLUMN gave them,
+    which a selected transaction may then have changed.
     """
-    added = [one for one in copying.stored_columns(session, table.oid) if one not in table.columns]
+    added = [one for one in columns if one not in table.columns]
     if not added:
         return
     for column in added:
         _refuse_own_column(session, table, column)
         _refuse_later_default(session, table, column, relation)
-    ((_, _, row_type),) = session.execute(LAYOUT, [relation])
+    ((_, _, _, row_type),) = session.execute(LAYOUT, [[relation]])
     content = composites.as_composite(row_type, composites.ROW_WITHOUT_COLUMNS)
     only_added = TableChanges(table.key, added, oid=table.oid)
     copying.copy_rows(session, COPY_ONE_ROW.format(content=content.hex()), only_added, relation, spool)

@@ -6,6 +6,7 @@ LSN of the row's first step as its number. Versions that the transaction itself 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection
 from pathlib import Path
 
@@ -14,11 +15,12 @@ from psycopg import sql
 from jobs.repair.engine.model.changes import Side
 from pgbr.postgres.client.connection.session import Session
 
+# COPY would compare each row with all elements of an array, but it bisects the keys of a JSON object.
 LOAD = """
 CREATE UNLOGGED TABLE steps (
     lsn pg_lsn, file text COLLATE "C", old tid, new tid, moves bool, xid bigint,
     new_file text COLLATE "C", new_lsn pg_lsn);
-COPY steps (lsn, file, old, new, moves, xid) FROM {path} (FREEZE, NULL '') WHERE file = ANY ({files});
+COPY steps (lsn, file, old, new, moves, xid) FROM {path} (FREEZE, NULL '') WHERE {files}::jsonb ? file;
 SET default_statistics_target = 10;
 ANALYZE steps
 """
@@ -85,7 +87,7 @@ def find_positions(session: Session, steps: Path, files: Collection[str], side: 
 
 
 def load_steps(session: Session, steps: Path, files: Collection[str]) -> None:
-    session.execute(sql.SQL(LOAD).format(path=str(steps), files=list(files)))
+    session.execute(sql.SQL(LOAD).format(path=str(steps), files=json.dumps(dict.fromkeys(files))))
 
 
 def count_positions(session: Session, files: Collection[str]) -> dict[str, int]:

@@ -113,11 +113,8 @@ class SetReader:
         first_lsn = self._ids[0].commit_lsn
         commits = []
         for header in endings.records:
-            if (
-                header[4] in records.COMMITS
-                and header[0] > first_lsn
-                and header[0] not in self._selected_lsns
-            ):
+            lsn, _, _, _, kind, _ = header
+            if kind in records.COMMITS and lsn > first_lsn and lsn not in self._selected_lsns:
                 commits.append(header)
         plain = records.plain_endings(Batch(endings.data, commits))
         lines = [COMMIT % (xid, False, lsn) for lsn, _, _, xid, _, _ in commits if xid in plain]

@@ -15,6 +15,7 @@ from psycopg import sql
 
 from jobs.repair.decoding import composites
 from jobs.repair.sources.from_transaction.logged_rows import Layout, LoggedRows
+from jobs.repair.sources.from_transaction.positions import MAX_FILES_WITHOUT_INDEX
 from pgbr.postgres.client.connection.session import Session
 
 TABLES = """
@@ -41,6 +42,8 @@ def load(
         for lsn, is_new, file, row in wal.read(start_lsn, partial(_wanted_in, spool), layouts):
             layout = layouts[file]
             copy.write_row((lsn, is_new, layout.relation, composites.as_composite(layout.row_type, row)))
+    if len(layouts) > MAX_FILES_WITHOUT_INDEX:
+        session.execute("CREATE INDEX ON versions (relation); CREATE INDEX ON wanted (lsn)")
     session.execute("ANALYZE wanted, versions (lsn, is_new, relation)")
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from jobs.repair.decoding.catalog import Column, read_columns
@@ -39,8 +39,8 @@ class KeyReader:
 
     root: int
     columns: list[Column]
-    own_keys: set[Key] = field(default_factory=set)
-    references: list[tuple[Key, Key]] = field(default_factory=list)
+    own_keys: set[Key]
+    references: list[tuple[Key, Key]]
 
     def read(self, commit: int, row: bytes, *, is_delete: bool) -> Write | None:
         try:
@@ -77,13 +77,16 @@ def linked_filenodes(session: Session, links: Links, tables: Iterable[int]) -> l
 
 
 def _reached(links: Links, start: set[int], through: set[int]) -> set[int]:
+    neighbours = defaultdict(set)
+    for child, parent in links.references:
+        neighbours[child.table].add(parent.table)
+        neighbours[parent.table].add(child.table)
     reached = set(start)
-    count = 0
-    while count != len(reached):
-        count = len(reached)
-        for child, parent in links.references:
-            if child.table in reached or parent.table in reached:
-                reached |= {child.table, parent.table} & through
+    pending = list(start)
+    while pending:
+        found = (neighbours[pending.pop()] & through) - reached
+        reached |= found
+        pending += found
     return reached
 
 
@@ -97,15 +100,16 @@ def key_readers(
     if reached.isdisjoint(changed):
         return {}
     columns = read_columns(session, [oid for _, oid, root in files if root in reached])
-    readers = {filenode: KeyReader(root, columns[oid]) for filenode, oid, root in files if root in reached}
-    for reader in readers.values():
-        if reader.root in links.keys:
-            reader.own_keys.add(links.keys[reader.root])
-        for child, parent in links.references:
-            if parent.table == reader.root:
-                reader.own_keys.add(parent)
-            if child.table == reader.root and parent.table in reached:
-                reader.references.append((child, parent))
+    own_keys = defaultdict(set, {oid: {key} for oid, key in links.keys.items()})
+    references = defaultdict(list)
+    for child, parent in links.references:
+        own_keys[parent.table].add(parent)
+        if parent.table in reached:
+            references[child.table].append((child, parent))
+    readers = {}
+    for filenode, oid, root in files:
+        if root in reached:
+            readers[filenode] = KeyReader(root, columns[oid], own_keys[root], references[root])
     return readers
 
 

@@ -13,7 +13,14 @@ from psycopg import sql
 from jobs.catalog.artifact import BackupFile
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
-from jobs.repair.engine.model.changes import OWN_PARTS, TEXT_SETTINGS, Changes, Side, TableChanges
+from jobs.repair.engine.model.changes import (
+    OWN_PARTS,
+    TEXT_SETTINGS,
+    ChangedColumn,
+    Changes,
+    Side,
+    TableChanges,
+)
 from jobs.repair.sources.from_transaction import (
     copying,
     followed_rows,
@@ -114,6 +121,7 @@ class RowReader(FoundRows):
         self._whole: dict[int, WholeTable] = {}
         self._earlier_tables: set[int] | None = None
         self._earlier_files: dict[str, Relation] = {}
+        self._columns: dict[int, list[ChangedColumn]] = {}  # of the side that is being read
         self._roots: dict[int | None, int] = {}
         self._renumbered: set[int] = set()
         self._views: set[str] = set()
@@ -206,11 +214,12 @@ class RowReader(FoundRows):
         tables = [
             each for each in relations if self._has_reverted_rows(each) and each.root not in compared_whole
         ]
+        self._columns = copying.stored_columns_by_table(session, [each.root for each in tables])
         if self.logged_rows and side == "new":
             self._read_own_changes(session, self.logged_rows, tables, spool)
         for relation in tables:
             if relation.file in counts:
-                self._describe(session, relation)
+                self._describe(relation)
                 self._copy_positions(session, relation, side, counts[relation.file], spool)
         if self.is_several:
             self._note_interleaved(session, {each.file: each for each in tables}, side)
@@ -243,10 +252,11 @@ class RowReader(FoundRows):
         for relation in sorted(relations, key=lambda each: each.file not in self._earlier_files):
             if relation.root not in roots:
                 continue
-            self._describe(session, relation)
+            self._describe(relation)
             table = self.tables[relation.root]
             oid = oids[relation.file]
-            own_changes.add_later_columns(session, table, oid, self.path(relation.root, "old"), spool)
+            old = self.path(relation.root, "old")
+            own_changes.add_later_columns(session, table, self._columns[relation.root], oid, old, spool)
             for side, part in OWN_PARTS.items():
                 own_changes.copy_versions(session, table, oid, side, spool)
                 copying.append(spool, self.path(relation.root, part))
@@ -319,8 +329,8 @@ class RowReader(FoundRows):
             if value is not None:
                 self.last_values.setdefault((schema, name), value)
 
-    def _describe(self, session: Session, relation: Relation) -> None:
-        columns = copying.stored_columns(session, relation.root)
+    def _describe(self, relation: Relation) -> None:
+        columns = list(self._columns[relation.root])
         key = relation.schema, relation.name
         table = self.add_table(TableChanges(key, columns, oid=relation.root), relation.oid or relation.root)
         if not set(table.columns) <= set(columns):
@@ -359,7 +369,7 @@ class RowReader(FoundRows):
         for file, number in followed_rows.interleaved_rows(session):
             if relation := by_file.get(file):
                 if relation.root not in self.tables:
-                    self._describe(session, relation)
+                    self._describe(relation)
                 if side == "new":  # The old side cannot follow a row into a partition that it lacks.
                     self.interleaved[relation.root].add(number)
 

@@ -156,12 +156,9 @@ def _read_definitions(session: Session, selected: Selected) -> Definitions:
     leaves = _read_leaves(session, selected.files)
     new_tables = selected.new_tables(session, {leaf.oid: leaf.file for leaf in leaves})
     catalog = read_catalog(session)
-    names = {oid: name for name, oid in catalog.tables.items()}
     tables = {}
-    for leaf in leaves:
-        if leaf.root not in tables:
-            columns = copying.stored_columns(session, leaf.root)
-            tables[leaf.root] = TableChanges(names[leaf.root], columns, oid=leaf.root)
+    for root, columns in copying.stored_columns_by_table(session, [leaf.root for leaf in leaves]).items():
+        tables[root] = TableChanges(catalog.names[root], columns, oid=root)
     oids = [leaf.oid for leaf in leaves]
     type_oids = _types_within(session, oids)
     sequences = read_sequences(session, list(tables))

@@ -16,6 +16,7 @@ from jobs.repair.engine.model.changes import Part, TableChanges
 from jobs.repair.sources.from_transaction.without_replay import NeedsReplay
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.wal.rows import Shape
 
 ALIGNMENT_CODES = {size: code for code, size in ALIGNMENTS.items()}
 # To step over a dropped or generated column, its length and alignment are enough.
@@ -61,28 +62,44 @@ class RowType:
         return session.execute(statement).rowcount
 
 
-def create_row_type(
-    session: Session, decoder: Decoder, table: TableChanges, relation: int, columns: list[Column]
-) -> RowType:
-    """`columns` are those of `relation`. As a partition, it may have them in another order than `table`."""
-    printed = [column.name for column in table.columns]
-    fields = []
-    values = {}
-    unused = set()
-    for place, column in enumerate(columns):
-        if column.name in printed:
-            fields.append(f"c{place} {_type_name(decoder, table, column)}")
-            values[column.name] = _value(session, place, column)
-        else:
-            fields.append(f"c{place} bytea")
-            unused.add(place)
-    name = f"row_{relation}"
-    session.execute(f"CREATE TYPE {name} AS ({', '.join(fields)})")
-    for place in unused:
-        length, alignment = columns[place].shape
-        session.execute(RESHAPE, [length, ALIGNMENT_CODES[alignment], name, place + 1])
-    ((oid,),) = session.execute("SELECT %s::regtype::oid", [name])
-    return RowType(name, oid, relation, [values[one] for one in printed], frozenset(unused))
+class RowTypes:
+    """Creates one type for all relations with the same layout, such as the tables of tenants."""
+
+    def __init__(self, session: Session, decoder: Decoder) -> None:
+        self._session = session
+        self._decoder = decoder
+        self._created: dict[tuple[str | Shape, ...], tuple[str, int]] = {}
+
+    def of(self, table: TableChanges, relation: int, columns: list[Column]) -> RowType:
+        """`columns` are those of `relation`. A partition may have them in another order than `table`."""
+        printed = dict.fromkeys(column.name for column in table.columns)
+        fields: list[str | Shape] = []
+        values = {}
+        unused = set()
+        for place, column in enumerate(columns):
+            if column.name in printed:
+                fields.append(_type_name(self._decoder, table, column))
+                values[column.name] = _value(self._session, place, column)
+            else:
+                fields.append(column.shape)
+                unused.add(place)
+        layout = tuple(fields)
+        if layout not in self._created:
+            self._created[layout] = self._create(f"row_{relation}", fields)
+        name, oid = self._created[layout]
+        return RowType(name, oid, relation, [values[one] for one in printed], frozenset(unused))
+
+    def _create(self, name: str, fields: list[str | Shape]) -> tuple[str, int]:
+        """Each field is a type's name, or the shape of a column to step over."""
+        types = [field if isinstance(field, str) else "bytea" for field in fields]
+        listed = ", ".join(f"c{place} {type_name}" for place, type_name in enumerate(types))
+        self._session.execute(f"CREATE TYPE {name} AS ({listed})")
+        for number, field in enumerate(fields, 1):
+            if not isinstance(field, str):
+                length, alignment = field
+                self._session.execute(RESHAPE, [length, ALIGNMENT_CODES[alignment], name, number])
+        ((oid,),) = self._session.execute("SELECT %s::regtype::oid", [name])
+        return name, oid
 
 
 def _type_name(decoder: Decoder, table: TableChanges, column: Column) -> str:

@@ -25,7 +25,7 @@ from jobs.repair.sources.from_transaction.selected import Selected
 from jobs.repair.sources.from_transaction.without_replay import NeedsReplay
 from jobs.repair.sources.from_transaction.without_replay.earlier_wal import EarlierWal, rule_out_newer
 from jobs.repair.sources.from_transaction.without_replay.live import Definitions, Leaf, LiveDatabase
-from jobs.repair.sources.from_transaction.without_replay.printing import RowType, create_row_type
+from jobs.repair.sources.from_transaction.without_replay.printing import RowType, RowTypes
 from jobs.repair.sources.from_transaction.without_replay.sequence_positions import add_positions
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
@@ -50,7 +50,6 @@ FROM followed_rows JOIN steps ON lsn = tail WHERE new IS NOT NULL
 """
 MANY_ROWS = 100_000
 REPLAYED_BYTES_PER_ROW = 2000  # A replay handles more than this in the time that it saves on each row.
-MAX_LEAVES_WITHOUT_INDEX = 8
 INCOMPLETE = (
     "the WAL lacks some of their values. A large value may have been replaced since, or the server did not "
     "log whole pages"
@@ -145,12 +144,15 @@ class _Reader:
     def _create_types(self) -> dict[Leaf, RowType]:
         decoder = Decoder(self.session, self.definitions.catalog)
         self.session.execute(sql.SQL(SETUP).format(schema=sql.Identifier(self.server.role)))
+        row_types = RowTypes(self.session, decoder)
         types = {}
         for leaf in self.definitions.leaves:
             table = self.definitions.tables[leaf.root]
             columns = self.definitions.columns[leaf.oid]
-            types[leaf] = create_row_type(self.session, decoder, table, leaf.oid, columns)
-            self.session.execute("INSERT INTO files VALUES (%s, %s, %s)", [leaf.file, leaf.oid, leaf.root])
+            types[leaf] = row_types.of(table, leaf.oid, columns)
+        with self.session.cursor().copy("COPY files FROM STDIN") as copy:
+            for leaf in types:
+                copy.write_row((leaf.file, leaf.oid, leaf.root))
         return types
 
     def _pair_steps(self, found: FoundRows) -> None:
@@ -200,8 +202,6 @@ class _Reader:
         return earlier
 
     def _print(self, found: FoundRows, types: dict[Leaf, RowType]) -> None:
-        if len(types) > MAX_LEAVES_WITHOUT_INDEX:
-            self.session.execute("CREATE INDEX ON versions (relation); CREATE INDEX ON wanted (lsn)")
         for part, expected in self.session.execute("SELECT part, count(*) FROM wanted GROUP BY 1 ORDER BY 1"):
             printed = 0
             for leaf, row_type in types.items():

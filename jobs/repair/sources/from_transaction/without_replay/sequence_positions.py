@@ -33,10 +33,12 @@ class LiveSequence(NamedTuple):
 
 
 def read_sequences(live: Session, tables: list[int]) -> list[LiveSequence]:
+    rows = live.execute(SEQUENCES, [with_parents(live, tables)]).fetchall()
+    positions = last_issued(live, [(schema, name) for schema, name, *_ in rows])
     found = []
-    for schema, name, oid, filenode, increment in live.execute(SEQUENCES, [with_parents(live, tables)]):
+    for schema, name, oid, filenode, increment in rows:
         key = schema, name
-        found.append(LiveSequence(key, oid, filenode, increment, last_issued(live, [key]).get(key)))
+        found.append(LiveSequence(key, oid, filenode, increment, positions.get(key)))
     return found
 
 

@@ -1,0 +1,109 @@
+"""Reading a revert's rows costs no catalog query for each table, and decodes only the WAL that it needs."""
+
+import sys
+from collections import Counter
+
+import psycopg
+import pytest
+
+from jobs.repair.sources.from_transaction import logged_rows
+from pgbr.postgres.wal import heap
+from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.commands import each
+from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.ordering import source as source
+from tests.jobs.repair.streamed import assert_explains
+from tests.jobs.repair.test_sets_across_segments import ITEMS, switch
+
+pytestmark = pytest.mark.slow
+
+READERS = ("jobs.repair.sources.from_transaction", "jobs.repair.decoding", "jobs.repair.keys")
+# These read or write one table's own rows.
+PER_TABLE = {"copy", "copy_rows", "copy_commits", "_number"}
+TENANT = """
+CREATE SCHEMA t{0};
+CREATE TABLE t{0}.orders (id serial PRIMARY KEY, plan int REFERENCES plans, n int);
+INSERT INTO t{0}.orders (plan, n) VALUES (1, 0), (1, 0);
+"""
+
+
+@pytest.fixture
+def queries(monkeypatch):
+    """Count the statements of the readers by the innermost of their functions."""
+    counts = Counter()
+
+    def execute(*arguments, original=psycopg.Cursor.execute, **options):
+        frame = sys._getframe()
+        while frame and not frame.f_globals["__name__"].startswith(READERS):
+            frame = frame.f_back
+        if frame and frame.f_code.co_name not in PER_TABLE:
+            counts[frame.f_code.co_name] += 1
+        return original(*arguments, **options)
+
+    monkeypatch.setattr(psycopg.Cursor, "execute", execute)
+    return counts
+
+
+@pytest.mark.parametrize(("is_set", "options"), [(False, []), (True, []), (True, ["--replay"])])
+def test_more_tables_and_transactions_need_no_more_catalog_queries(repairs, queries, is_set, options):
+    tenants = "".join(map(TENANT.format, range(30)))
+    shop = repairs.start(
+        f"CREATE TABLE plans (id serial PRIMARY KEY); INSERT INTO plans DEFAULT VALUES; {tenants}"
+    )
+    totals = []
+    for numbers in (range(10), range(10, 30)):
+        updates = [f"UPDATE t{number}.orders SET n = 1 WHERE id = 2;" for number in numbers]
+        mistakes = [shop.commit(one) for one in (updates if is_set else ["".join(updates)])]
+        queries.clear()
+        repairs.repair(*each(*mistakes), *options)
+        totals.append(queries.copy())
+        for number in numbers:
+            assert shop.run(f"SELECT n FROM t{number}.orders") == [0, 0]
+
+    few, many = totals
+    assert few
+    assert (many - few).total() < 10, many - few
+
+
+def test_a_set_decodes_neither_other_tables_nor_the_wal_between_its_rows(repairs, monkeypatch):
+    shop = repairs.start(f"{ITEMS}; CREATE TABLE busy AS SELECT generate_series(1, 5000) AS n")
+    monkeypatch.setattr(logged_rows, "MIN_SKIPPED_BYTES", 0)
+    first = shop.commit("UPDATE items SET n = 1 WHERE id = 1")
+    shop.admin("CHECKPOINT")
+    switch(shop, 1)
+    shop.run("UPDATE busy SET n = 0; UPDATE items SET n = 5 WHERE id > 50")
+    shop.admin("CHECKPOINT")
+    last = shop.commit("UPDATE items SET n = 2 WHERE id = 1")
+    decoded = Counter()
+
+    def positions_in(lsn, kind, record, major, original=heap.positions_in):
+        decoded["positions"] += (kind & ~heap.NEW_PAGE) in heap.UPDATES
+        return original(lsn, kind, record, major)
+
+    def read(*arguments, original=heap.HeapReader.read):
+        decoded["rows"] += 1
+        return original(*arguments)
+
+    monkeypatch.setattr(heap, "positions_in", positions_in)
+    monkeypatch.setattr(heap.HeapReader, "read", read)
+
+    found = shop.find_both_ways(first, last)
+
+    assert not found.replay_notice
+    assert found.pairs("items") == Counter([(b"1\t0", b"1\t2")])
+    assert [(other.kind, other.rows) for other in found.changes.others] == [("updated", 50)]
+    assert decoded["positions"] < 5000
+    assert decoded["rows"] < 50
+
+
+def test_a_set_has_the_rows_of_tables_that_its_first_transaction_left_alone(repairs):
+    shop = repairs.start(f"{ITEMS}; CREATE TABLE notes AS SELECT 1 AS n")
+    before = shop.snapshot()
+    with shop.connect() as long:
+        long.execute("SAVEPOINT a; UPDATE notes SET n = 2; RELEASE a")
+        switch(shop, 2)
+        first = shop.commit("DELETE FROM items WHERE id = 1")
+        second = shop.finish(long)
+    last = shop.commit("UPDATE items SET n = 1 WHERE id = 2")
+
+    assert_explains(shop.find_both_ways(first, second, last), before, shop.snapshot())
