@@ -9,7 +9,7 @@ from django.urls import reverse
 
 from jobs.models import QueuedJob, RestoreJob
 from jobs.row_history import matches
-from jobs.row_history.text_search import fold
+from jobs.row_history.text_search import TextTest, fold
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import complete_queued
@@ -160,3 +160,25 @@ def test_gaps_that_hide_no_match_do_not_block_the_ids(repairs, history):
     shop.run("CREATE TABLE filled (LIKE posts); INSERT INTO filled VALUES (31, '')")
     shop.run("ALTER TABLE posts ATTACH PARTITION filled FOR VALUES FROM (30) TO (40)")
     assert history("--table=posts", "--ids", "--where-new=body=").out == ""
+
+
+def test_updates_of_times_and_counters_need_no_new_test_of_the_text(repairs, history, monkeypatch):
+    shop = repairs.start("""
+        CREATE TABLE posts (id int2, gone int, stars bigint, title text, body text, views int, seen bool);
+        INSERT INTO posts VALUES (1, NULL, 0, 'a', 'b', 0, true), (2, NULL, NULL, 'Oslo', NULL, NULL, true),
+            (3, 0, 0, NULL, 'in Oslo', NULL, NULL), (4, 0, 0, 'a', 'in Osl', 111, true)""")
+    tested = []
+
+    def may_be_in_row(self, row, original=TextTest.may_be_in_row):
+        tested.append(row)
+        return original(self, row)
+
+    monkeypatch.setattr(TextTest, "may_be_in_row", may_be_in_row)
+    shop.run("UPDATE posts SET stars = stars + 1, views = views + 1 WHERE id = 1;" * 200)
+    shop.run("DELETE FROM posts")
+
+    said = history("--search", "oslo", "--json")
+
+    deleted = [change for entry in json.loads(said.out)["history"]["entries"] for change in entry["changes"]]
+    assert sorted(change["old"]["id"] for change in deleted) == ["2", "3"]
+    assert len(tested) < 20
