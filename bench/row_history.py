@@ -3,7 +3,8 @@
     python -m bench.row_history [--sizes MB ...] [--major N] [--web [--other CHECKOUT]] [--json FILE]
 
 Each period starts at the base backup. The results are checked against pgbench's own table of transactions.
-With --web, `bench.web_history` measures a web application's WAL instead.
+With --web, `bench.web_history` measures a web application's WAL instead. With --other, the search and the
+preview of twelve transactions run in three alternating rounds. At --sizes 350, that takes about six minutes.
 """
 
 from __future__ import annotations

@@ -5,14 +5,16 @@ from __future__ import annotations
 import json
 import subprocess
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from statistics import median
 
 from bench.installation import GRANT_PRIVILEGES
 from bench.instance import Instance, new_instance
 from bench.processes import cpu_and_peak, own_processes, stable_memory
-from bench.report import Aim, Section, at_most, conclude
+from bench.report import Aim, Section, at_most, conclude, format_range, ratio_with_range
 from bench.web_wal import MISTAKES, WRONG_NAME, Day, write_day
 from pgbr.postgres.wal.lsn import format_lsn
 from tests import servers
@@ -20,6 +22,8 @@ from tests import servers
 BASELINE, SEARCH, HISTORY = "pg_waldump", "search of all tables", "history of a busy table"
 ONE, TWELVE = "preview of one row", "preview of twelve transactions"
 CPU_AIMS = {SEARCH: 3.5, TWELVE: 6}
+OTHER_AIMS = {HISTORY: 1, SEARCH: 0.75, ONE: 1, TWELVE: 0.6}  # relative to release 1.5.0
+ROUNDS = 3  # of the methods in `CPU_AIMS`, if there is another checkout
 MEMORY_AIM = 500
 FIRST_MATCH_AIM = 0.1  # of the search's time, at the largest size
 OWN, OTHER = "this", "other"
@@ -68,7 +72,7 @@ class Trial:
                 seconds, peak = cpu_and_peak(run, workers)
             after, _ = cpu_and_peak(self._dump, [])
             ratio = 2 * seconds / (before + after)
-            line = Line(self.size, checkout, way, round(seconds, 1), round(ratio, 2), round(peak - idle))
+            line = Line(self.size, checkout, way, round(seconds, 2), round(ratio, 2), round(peak - idle))
             print(line, flush=True)
             yield line
             before = after
@@ -125,29 +129,54 @@ def _require(is_right: bool, details: str = "") -> None:
 
 
 def measure_day(trial: Trial, other: Path | None) -> list[Line]:
-    ways = {
-        HISTORY: trial.history,
-        SEARCH: trial.search,
-        ONE: trial.preview_one,
-        TWELVE: trial.preview_twelve,
-    }
-    lines = list(trial.compare(OWN, ways))
+    """Return a line for each run. The checkouts take turns to go first."""
+    trials = {OWN: trial}
     if other:
-        older = replace(trial, instance=replace(trial.instance, checkout=other))
-        lines += older.compare(OTHER, {HISTORY: older.history, ONE: older.preview_one})
+        trials[OTHER] = replace(trial, instance=replace(trial.instance, checkout=other))
+    lines: list[Line] = []
+    for number in range(ROUNDS if other else 1):
+        for checkout in sorted(trials, reverse=number % 2 == 0):
+            one = trials[checkout]
+            ways = {
+                HISTORY: one.history,
+                SEARCH: one.search,
+                ONE: one.preview_one,
+                TWELVE: one.preview_twelve,
+            }
+            lines += one.compare(checkout, {way: ways[way] for way in (CPU_AIMS if number else ways)})
     return lines
 
 
-def aims_of(lines: list[Line], first_matches: list[FirstMatch]) -> Iterator[Aim]:
-    own = {(line.size, line.way): line for line in lines if line.checkout == OWN}
-    for line in lines:
-        at_size = f"at {line.size:,} MB"
-        if line.checkout == OTHER:
-            relative = own[line.size, line.way].ratio / line.ratio
-            yield at_most(f"{line.way} / the other checkout's {at_size}", relative, 1, "x")
-        elif line.way in CPU_AIMS:
-            yield at_most(f"{line.way} / {BASELINE} {at_size}", line.ratio, CPU_AIMS[line.way], "x")
-        if line.way == SEARCH:
+def by_method(runs: list[Line]) -> dict[tuple[int, str, str], list[Line]]:
+    groups = defaultdict(list)
+    for run in runs:
+        groups[run.size, run.checkout, run.way].append(run)
+    return groups
+
+
+def median_of(runs: list[Line]) -> Line:
+    return replace(
+        runs[0],
+        cpu=median(run.cpu for run in runs),
+        ratio=median(run.ratio for run in runs),
+        memory=max(run.memory for run in runs),
+    )
+
+
+def aims_of(runs: list[Line], first_matches: list[FirstMatch]) -> Iterator[Aim]:
+    groups = by_method(runs)
+    for (size, checkout, way), group in groups.items():
+        line = median_of(group)
+        at_size = f"at {size:,} MB"
+        if checkout == OTHER:
+            own = [run.cpu for run in groups[size, OWN, way]]
+            relative, lowest, highest = ratio_with_range(own, [run.cpu for run in group])
+            what = f"{way} / the other checkout's {at_size}"
+            yield at_most(what, relative, OTHER_AIMS[way], "x", format_range(lowest, highest))
+            continue
+        if way in CPU_AIMS:
+            yield at_most(f"{way} / {BASELINE} {at_size}", line.ratio, CPU_AIMS[way], "x")
+        if way == SEARCH:
             yield at_most(f"the worker's growth in a search {at_size}", line.memory, MEMORY_AIM, " MB")
     last = first_matches[-1]
     yield at_most(f"first match / search at {last.size:,} MB", last.first / last.total, FIRST_MATCH_AIM, "x")
@@ -173,9 +202,12 @@ def measure_web(sizes: list[int], major: int, other: Path | None, file: Path | N
     report(lines, first_matches, version, file)
 
 
-def report(lines: list[Line], first_matches: list[FirstMatch], version: str, file: Path | None) -> None:
+def report(runs: list[Line], first_matches: list[FirstMatch], version: str, file: Path | None) -> None:
+    groups = by_method(runs).values()
+    lines = [median_of(group) for group in groups]
     sections = [
-        Section("Reading", lines, "CPU seconds, and the worker's growth in MB."),
+        Section("Reading", lines, "Median CPU seconds, and the worker's growth in MB."),
         Section("The first match", first_matches, "Seconds until a pipe has the last mistake, and the end."),
     ]
-    conclude("web_history", sections, list(aims_of(lines, first_matches)), file, server=version, rounds=1)
+    aims = list(aims_of(runs, first_matches))
+    conclude("web_history", sections, aims, file, server=version, rounds=max(map(len, groups)))
