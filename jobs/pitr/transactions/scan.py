@@ -69,9 +69,15 @@ def read_commits(
 
 
 def read_batches(
-    server: PitrServer, timeline: int, start_lsn: int, end_lsn: int, keys: Sequence[str], control: JobControl
+    server: PitrServer,
+    timeline: int,
+    start_lsn: int,
+    end_lsn: int,
+    keys: Sequence[str],
+    control: JobControl,
+    unneeded: frozenset[int] = frozenset(),
 ) -> Generator[Batch, None, None]:
-    """Yield all records of a range as in `read_commits`, which has the same errors."""
+    """Yield a range's records as in `read_commits`, with the same errors, without most `unneeded` ones."""
     # Otherwise the files would seem to be missing, and would be removed from the windows.
     if not is_reachable_here(server.storage):
         raise Conflict(
@@ -86,7 +92,7 @@ def read_batches(
     try:
         with (
             scratch.make_temporary_directory("search") as folder,
-            closing(read_records(server, files, span, fetch, folder, control)) as batches,
+            closing(read_records(server, files, span, fetch, folder, control, unneeded)) as batches,
         ):
             yield from batches
     except OSError as error:

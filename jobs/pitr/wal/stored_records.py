@@ -21,12 +21,18 @@ Fetch = Callable[[list[WalFile], Path], object]
 
 
 def read_records(
-    server: PitrServer, files: Iterable[WalFile], span: range, fetch: Fetch, folder: Path, control: JobControl
+    server: PitrServer,
+    files: Iterable[WalFile],
+    span: range,
+    fetch: Fetch,
+    folder: Path,
+    control: JobControl,
+    unneeded: frozenset[int] = frozenset(),
 ) -> Generator[Batch, None, None]:
     """Yield the records within a span of LSNs, in batches that are not empty, without most unneeded ones.
 
     `files` are those of one line of timelines, and `fetch` assembles some of them in a directory. Raise its
-    errors, `UnreadableWal` or `Stopped`.
+    errors, `UnreadableWal` or `Stopped`. `unneeded` has further kinds that may be left out.
     """
     size = segment_bytes_of(server)
     segments: dict[int, list[WalFile]] = {}
@@ -36,7 +42,7 @@ def read_records(
     for start in starts:
         if start not in segments:
             raise damaged(start, "a segment is missing")
-    walker = Walker(span.start, size, server.major or 0, UNNEEDED_KINDS)
+    walker = Walker(span.start, size, server.major or 0, UNNEEDED_KINDS | unneeded)
     count = max(DOWNLOAD_BYTES // size, 1)
     for first in range(0, len(starts), count):
         group = starts[first : first + count]

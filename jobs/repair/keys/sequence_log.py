@@ -25,7 +25,7 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.wal.control_records import COMMITS, read_ending
-from pgbr.postgres.wal.heap import DELETE, INSERT, MULTI_INSERT, NEW_PAGE
+from pgbr.postgres.wal.heap import DELETE, INSERT, MULTI_INSERT, NEW_PAGE, UPDATES
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.sequences import Start, starts_since
 from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
@@ -132,7 +132,7 @@ class SequenceLog:
             # A segment is read from its start, which a run may lack.
             start = segment_start(max(first.start_lsn - EARLIER_WAL_BYTES, run.start_lsn + size - 1), size)
             try:
-                for batch in read_batches(server, run.timeline, start, run.end_lsn, keys, control):
+                for batch in read_batches(server, run.timeline, start, run.end_lsn, keys, control, UPDATES):
                     yield batch
                     remaining -= len(batch.data)
                     if remaining < 0:

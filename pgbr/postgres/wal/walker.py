@@ -46,14 +46,9 @@ class Batch(NamedTuple):
     records: list[Header]
 
 
-class _Page(NamedTuple):
-    """A page's content from `start` to `end` of a batch's data. `lsn` is the position of `start`."""
-
-    lsn: int
-    start: int
-    end: int
-    flags: int
-    remaining: int
+# A page's content in a batch's data: the LSN of its start, its start and end, the page's flags, and the bytes
+# that remain of the previous record.
+_Page = tuple[int, int, int, int, int]
 
 
 def file_key(database_oid: int, filenode: int) -> int:
@@ -117,9 +112,9 @@ class Walker:
         """Return the content of the pages, their places in it, and the first that is not a page, or 0."""
         view, end, stop_lsn = memoryview(piece), len(self._unfinished), 0
         parts: list[bytes | memoryview] = [self._unfinished]
-        pages = []
+        pages: list[_Page] = []
         if self._unfinished:
-            pages.append(_Page(self._unfinished_lsn, 0, end, flags=0, remaining=0))
+            pages.append((self._unfinished_lsn, 0, end, 0, 0))
             self._remaining = 0
         for offset in range(0, len(piece) - PAGE_HEADER_BYTES, PAGE_BYTES):
             flags, address, remaining = PAGE_HEADER.unpack_from(piece, offset)
@@ -130,7 +125,7 @@ class Walker:
             content = view[offset + header_bytes : offset + PAGE_BYTES]
             parts.append(content)
             start, end = end, end + len(content)
-            pages.append(_Page(address + header_bytes, start, end, flags, remaining))
+            pages.append((address + header_bytes, start, end, flags, remaining))
         return b"".join([*parts, PADDING]), pages, stop_lsn
 
     def _walk(self, data: bytes, pages: list[_Page], records: list[Header]) -> int:
