@@ -29,6 +29,7 @@ FIRST_BYTE = b"[" + re.escape(bytes(range(2, 256, 4))) + b"]"
 COMPRESSED_VALUE = re.compile(
     rb"\0\0(?<=%s[\0-\x7f]\0\0)(?!\0\0\0)..[\0-\x3f][\0\x40]" % FIRST_BYTE, re.DOTALL
 )
+COMPRESSED_HEADER_BYTES = 8
 SIZE_BYTES = 2  # of a header, before the zeros
 MAX_REMEMBERED = 500_000  # hashes in one set, which take about 50 MB
 COUNT_AT = 0  # A row's first byte is its number of columns, if that is at most `MAX_COUNT`.
@@ -151,9 +152,12 @@ class RowFilter:
         while found := COMPRESSED_VALUE.search(data, start + SIZE_BYTES):
             start = found.start() - SIZE_BYTES
             end = start + (data[start] >> 2 | data[start + 1] << 6)
-            if end <= start or hash(data[start:end]) not in self._cleared_values:
+            if not start + COMPRESSED_HEADER_BYTES < end <= len(data):  # Other values look like a header.
+                start += 1
+            elif hash(data[start:end]) in self._cleared_values:
+                data = data[:start] + data[end:]
+            else:
                 return True
-            data = data[:start] + data[end:]
         return self._text.may_be_in_row(data)
 
 
