@@ -14,8 +14,10 @@ from jobs.repair.engine.model.reasons import for_display
 from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.value_parts import ValuePart
 from pgbr.logs import escape_controls
+from pgbr.util.text import pluralize
 
 PIPE_WIDTH = 120
+MAX_TABLES = 20
 GAP = 2  # between columns
 MIN_CHARS = 10  # of a value. Columns are left out rather than cut further.
 CONTEXT_CHARS = 4  # before the first difference
@@ -30,17 +32,20 @@ def format_samples(samples: Sequence[Sample], *, is_whole: bool) -> list[str]:
     width = shutil.get_terminal_size((PIPE_WIDTH, 0)).columns
     lines = []
     is_shortened = False
-    for table, grouped in groupby(samples, lambda sample: sample.table):
-        rows = list(grouped)
+    tables = [(table, list(rows)) for table, rows in groupby(samples, lambda sample: sample.table)]
+    others = 0 if is_whole else max(len(tables) - MAX_TABLES, 0)
+    for table, rows in tables[: len(tables) - others]:
         has_both = any(sample.old is not None and sample.current is not None for sample in rows)
         heading = f"Sample rows of {table} (old -> current):" if has_both else f"Sample rows of {table}:"
         whole = _table(rows, _all_columns(rows), max_chars=None)
         shown = whole if is_whole else _fitted(rows, width)
         is_shortened = is_shortened or shown != whole
         lines += ["", printable(heading), *shown]
+    if others:
+        lines += ["", f"The samples of {pluralize(others, 'more table')} are not shown."]
     if any(sample.changed for sample in samples):
         lines.append("* marks the values that the repair sets back.")
-    if is_shortened:
+    if is_shortened or others:
         lines.append(WHOLE)
     return lines
 

@@ -144,7 +144,7 @@ def _row(server: PitrServer, run: TransactionRun) -> tuple[str, ...]:
     if run.is_single:
         changes = first.summary
         remedies = bring_back_options(first)
-        if remedies and (first.rows or has_columns_again(server, first)):
+        if len(remedies) > 1 or (remedies and (first.rows or has_columns_again(server, first))):
             remedies = [f"`--transaction {first.id}`"]
         for options in remedies:
             changes += f" (bring back with {options})"

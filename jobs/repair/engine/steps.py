@@ -42,6 +42,7 @@ from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.errors import ROLE_ADVICE
+from jobs.repair.engine.writing.unlocked import RowsChanged
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
 from jobs.target.tables.batches import run_together
@@ -107,6 +108,9 @@ def planned(
             numbers = counters.changed_counters(staged, references)
             statements += matching_statements(staged, numbers)
         run_together(session, statements)
+        # Otherwise an edit since the merge would be a conflict, or would be kept with its mistake.
+        if merged_rows.merge_updates(session, [staged for staged in tables if staged.is_unlocked]):
+            raise RowsChanged
         for staged in tables:
             mark_moved(session, staged)
             edited_keys.mark_edited(session, staged)

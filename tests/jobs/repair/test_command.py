@@ -85,7 +85,7 @@ def test_transaction_is_previewed_stopped_by_a_conflict_reverted_and_undone(stre
     preview = call(*revert, "--preview", "--wait")
     assert preview.code == 0, preview
     assert "conflict: 1 row of public.orders: changed later in note" in preview.out
-    assert "is expected to block writes" in preview.out
+    assert "normally locks only the rows that it changes" in preview.out
     assert re.search(r"\*old -> \\x1b\[2Jwrong", preview.out)
     assert "* marks" in preview.out
     assert "\x1b" not in preview.out
@@ -152,7 +152,8 @@ def test_role_that_cannot_write_is_refused_before_a_replay_and_a_dropped_column_
     assert call("enqueue_repair", "shop", *revert, "--role", "boss", "--preview").code == 0
 
     column = {"schema": "Sales", "table": "it's", "column": "E mail"}
-    drop = replace(find_transaction(streamed.server, revert[1]), dropped_columns=(DroppedColumn(**column),))
+    found = find_transaction(streamed.server, revert[1])
+    drop = replace(found, tables=(), dropped_columns=(DroppedColumn(**column),))
     drop.to_row(streamed.server).save()
     options = re.search(r"bring back with `(.*)`", call("list_transactions", "shop").out)[1]
     assert shlex.split(options)[2:] == ["--table", '"Sales"."it\'s"', "--column", '"E mail"']

@@ -83,3 +83,10 @@ def test_wide_rows_are_fitted_in_few_attempts(monkeypatch):
     head = sample_text.format_samples(samples, is_whole=False)[2]
     assert 280 < len(head) <= 300
     assert len(attempts) <= 20
+
+
+def test_samples_of_many_tables_are_printed_only_on_request():
+    samples = [Sample(f"t{number}.users", "insert", ["id"], ["1"], None, ["id"]) for number in range(250)]
+    brief, whole = ("\n".join(sample_text.format_samples(samples, is_whole=one)) for one in (False, True))
+    assert (brief.count("Sample rows of"), whole.count("Sample rows of")) == (20, 250)
+    assert "230 more tables" in brief

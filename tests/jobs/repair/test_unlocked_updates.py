@@ -28,7 +28,9 @@ CREATE TABLE orders (uid int PRIMARY KEY, status text, visits int DEFAULT 0) PAR
 CREATE TABLE orders_0 PARTITION OF orders FOR VALUES WITH (MODULUS 2, REMAINDER 0);
 CREATE TABLE orders_1 PARTITION OF orders FOR VALUES WITH (MODULUS 2, REMAINDER 1);
 """
+UNIQUE_CODE = "ALTER TABLE orders ADD code uuid UNIQUE DEFAULT gen_random_uuid();"
 FILL = "TRUNCATE orders; INSERT INTO orders SELECT n, 'paid ' || n FROM generate_series(1, {}) AS n"
+ROWS = "SELECT uid, status, visits FROM orders ORDER BY uid"
 STATUSES = "SELECT status FROM orders ORDER BY uid"
 WAITING = (
     "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
@@ -116,8 +118,8 @@ def test_table_is_locked_if_the_values_change_during_every_attempt(shop, updated
 def test_application_wins_a_deadlock_with_the_revert(shop, updated, monkeypatch):
     run, has_written = row_locks._run, threading.Event()
 
-    def until_the_application_waits(*arguments):
-        pending = run(*arguments)
+    def until_the_application_waits(*arguments, **options):
+        pending = run(*arguments, **options)
         if not has_written.is_set():
             has_written.set()
             until(lambda: shop.ask(WAITING) == [1], "the application waits for the repair")
@@ -211,7 +213,7 @@ class Application:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("table", [ORDERS, PARTITIONED], ids=["plain", "partitioned"])
+@pytest.mark.parametrize("table", [ORDERS + UNIQUE_CODE, PARTITIONED], ids=["plain", "partitioned"])
 def test_random_concurrent_writes_are_kept_and_every_other_value_is_reverted(shop, table):
     shop.run(table)
     outcomes = Counter()
@@ -231,9 +233,9 @@ def test_random_concurrent_writes_are_kept_and_every_other_value_is_reverted(sho
         for writer in writers:
             writer.result()  # A deadlock would be raised here.
 
-        assert shop.ask("SELECT * FROM orders ORDER BY uid") == application.expected("paid {}"), seed
+        assert shop.ask(ROWS) == application.expected("paid {}"), seed
         shop.reverse(skip_conflicts=True)
-        assert shop.ask("SELECT * FROM orders ORDER BY uid") == application.expected("lost"), seed
+        assert shop.ask(ROWS) == application.expected("lost"), seed
         if not application.kinds:
             assert report.blocked_seconds == 0, seed
         writes = "/".join(application.kinds) or "inserts"

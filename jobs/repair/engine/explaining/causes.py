@@ -12,7 +12,7 @@ from jobs.repair.engine.model.conventions import title_columns
 from jobs.repair.engine.model.nearby import MAX_TITLES
 from jobs.repair.engine.model.report import Conflict, RepairReport, readable_title
 from jobs.repair.engine.model.samples import Blocker, RowVersion, Sample
-from jobs.repair.engine.planning.conflicts import SAME_ROW, conflicting_rows
+from jobs.repair.engine.planning.conflicts import conflicting_rows
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.staging.summary import decode_values, sample_values
 from jobs.repair.engine.tables import catalog
@@ -66,7 +66,7 @@ def _dependent_rows(
         if parent is staged and conflict.reason == reasons.REFERRED_TO.format(key.child.name):
             children = f"SELECT FROM {key.child.source} x WHERE {key.matches('p', 'x')}"
             is_skipped = (
-                f"EXISTS (SELECT FROM {child.plan} c WHERE {SAME_ROW.format('c', 'x')} AND pgbr_round = 0)"
+                f"EXISTS (SELECT FROM {child.plan} c WHERE {child.is_row('c', 'x')} AND pgbr_round = 0)"
             )
             yield f"""{rows} AND EXISTS ({children} AND {is_skipped})
                 AND NOT EXISTS ({children} AND NOT {_is_planned(child, "x")})"""
@@ -74,9 +74,7 @@ def _dependent_rows(
 
 def _is_planned(staged: Staged, alias: str) -> str:
     """Return the condition that the repair is meant to update or delete a live row."""
-    return (
-        f"EXISTS (SELECT FROM {staged.plan} c WHERE {SAME_ROW.format('c', alias)} AND pgbr_action <> 'none')"
-    )
+    return f"EXISTS (SELECT FROM {staged.plan} c WHERE {staged.is_row('c', alias)} AND pgbr_action <> 'none')"
 
 
 def find_blockers(
@@ -118,7 +116,7 @@ def _blocking_rows(
         if key.parent.root == oid and conflict.reason == reasons.REFERRED_TO.format(key.child.name):
             child = key.child.root
             queries.append(f"""SELECT x.tableoid, x.ctid FROM {staged.plan} p
-                JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}
+                JOIN {key.parent.source} l ON {staged.is_row("p", "l")}
                 JOIN {key.child.source} x ON {key.matches("l", "x")}
                 WHERE p.pgbr_conflict = {sql.quote(conflict.reason)}""")
     return child, queries

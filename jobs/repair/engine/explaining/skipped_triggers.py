@@ -14,7 +14,7 @@ from jobs.repair.engine.model.conventions import bookkeeping_of
 from jobs.repair.engine.model.report import KINDS, RepairReport
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.planning.policy import Policy
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import POSITION_IN_ROWS, Staged
 from jobs.repair.engine.tables.catalog import same_text
 from jobs.repair.engine.tables.column_names import name_argument
 from jobs.risks.found import FoundRisk
@@ -204,7 +204,7 @@ class _Check:
         """Count the updated rows whose old (o), new (n), live (l) and planned (p) forms meet a condition."""
         ((rows,),) = self.session.execute(f"""
             SELECT count(*) FROM {staged.pairs} JOIN {staged.planned("update", "none")} p USING (pgbr_n)
-            JOIN {staged.rows} l ON (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)
+            JOIN {staged.rows} l ON {staged.is_row("p", "l", POSITION_IN_ROWS)}
             WHERE {condition}""")
         return int(rows)
 

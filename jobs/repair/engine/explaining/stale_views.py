@@ -63,6 +63,6 @@ def _mistake_age(session: Session, staged: Staged, first_xid: int | None) -> int
     query = f"SELECT age('{first_xid}'::xid)"
     if first_xid is None:
         query = f"""SELECT max(age(l.xmin)) FROM {staged.live.source} l
-            JOIN {staged.planned("update", "delete")} p ON (pgbr_leaf, pgbr_tid) = (l.tableoid, l.ctid)"""
+            JOIN {staged.planned("update", "delete")} p ON {staged.is_row("p", "l")}"""
     ((age,),) = session.execute(query)
     return None if age is None else int(age)

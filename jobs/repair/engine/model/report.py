@@ -305,7 +305,9 @@ class RepairReport:
     @property
     def locking_text(self) -> str:
         """A sentence that says whether the repair is expected to block writers."""
-        needs_lock = any(one.deleted or one.added_columns for one in self.tables)
+        if any(one.added_columns for one in self.tables):
+            return "The repair blocks reads and writes of the tables that get columns back, until it commits."
+        needs_lock = any(one.deleted for one in self.tables)
         if any(one.is_created for one in self.tables):
             needs_lock = True  # A foreign key locks the table that it refers to.
         if self.conflicts and any(group.kind == "inserted" for group in self.groups):
@@ -315,7 +317,8 @@ class RepairReport:
         if any(one.updated for one in self.tables) or any(group.kind == "updated" for group in self.groups):
             return (
                 "The repair normally locks only the rows that it changes. It blocks writes to the tables if "
-                "one has a trigger or no key, or if a key or a reference depends on a reverted column."
+                "one has a trigger or no key, if a key or a reference depends on a reverted column, or if "
+                "the application keeps those rows busy."
             )
         return (
             "The repair normally locks no table, unless one has an INSERT trigger or no key. It does lock "

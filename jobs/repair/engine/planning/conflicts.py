@@ -32,7 +32,6 @@ from pgbr.postgres.client.connection.session import Session
 MAX_ROUNDS = 100
 WRITTEN = "pgbr_action IN ('insert', 'update')"
 REPLACED = "pgbr_action IN ('update', 'delete')"
-SAME_ROW = "({0}.pgbr_leaf, {0}.pgbr_tid) = ({1}.tableoid, {1}.ctid)"
 
 # The table whose rows have a conflict, the reason, and a query for their numbers.
 Rule = tuple[Staged, str, str]
@@ -149,7 +148,7 @@ def conflicting_rows(staged: Staged, index: UniqueIndex) -> str:
 
 def _index_values(index: UniqueIndex) -> tuple[str, str]:
     """Return a select list with a row's values in an index, and the condition that those of i and l clash."""
-    names = [f"k{number}" for number in range(len(index.expressions))]
+    names = [f"pgbr_k{number}" for number in range(len(index.expressions))]
     values = ", ".join(f"{one} AS {name}" for one, name in zip(index.expressions, names, strict=True))
     lefts = qualified("i", names)
     rights = qualified("l", names)
@@ -211,10 +210,11 @@ class _Round:
         gives_way = f"""w.pgbr_action = 'delete' OR {index.deferrable} OR i.pgbr_action = 'insert'
             OR w.pgbr_n = i.pgbr_n"""
         reason = reasons.TAKEN.format(index.name)
+        identity = catalog.column_list(["tableoid", "ctid", *staged.live.key])
         taken = f"""
             SELECT i.pgbr_n FROM {incoming} i
-            JOIN (SELECT tableoid, ctid, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}
-            LEFT JOIN {self.planned(staged, REPLACED)} w ON {SAME_ROW.format("w", "l")}
+            JOIN (SELECT {identity}, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}
+            LEFT JOIN {self.planned(staged, REPLACED)} w ON {staged.is_row("w", "l")}
             WHERE w.pgbr_n IS NULL OR NOT ({gives_way})"""
         yield staged, reason, taken
         may_clash = staged.changed or staged.has_repeated_keys or index != staged.live.identity
@@ -239,7 +239,7 @@ class _Round:
         rows = f"SELECT c.pgbr_n FROM {self._written(child, key.child)} c WHERE {has_reference}"
         if child.changed:
             rows += f""" AND NOT EXISTS (SELECT FROM {key.child.source} l
-                WHERE {SAME_ROW.format("c", "l")} AND ({same_text("c", "l", columns)}) IS TRUE)"""
+                WHERE {child.is_row("c", "l")} AND ({same_text("c", "l", columns)}) IS TRUE)"""
         matches = key.matches("x", "c")
         if parent is not None:
             # Another row may have taken the key of a parent that is skipped, and must not get its children.
@@ -272,7 +272,7 @@ class _Round:
         if parent is None or not (parent.has_deletes or parent.updates_any(columns)):
             return
         rows = f"""SELECT p.pgbr_n FROM {self.planned(parent, REPLACED)} p
-            JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}
+            JOIN {key.parent.source} l ON {parent.is_row("p", "l")}
             WHERE (p.pgbr_action = 'delete' OR NOT {same_text("p", "l", columns)})"""
         keeps_key = f"p.pgbr_action = 'update' AND {key.same_key('p', 'l')}"
         if key.on_update == NO_ACTION:
@@ -302,7 +302,7 @@ class _Round:
         has_child = self._exists_untouched(key.child, is_child)
         replaced = f"""SELECT pgbr_n FROM {self.planned(parent, "pgbr_action = 'update'")} p
             JOIN {parent.displaced} USING (pgbr_n)
-            JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}"""
+            JOIN {key.parent.source} l ON {parent.is_row("p", "l")}"""
         yield parent, reasons.REUSED_KEY, f"{replaced} WHERE {has_child}"
         if child is not None:
             yield child, reasons.PARENT_SKIPPED.format(key.parent.name), self._orphans(key, parent, child)
@@ -346,7 +346,7 @@ class _Round:
         """Return SQL for whether a live row x, which is neither updated nor deleted, meets a condition."""
         if staged := self.tables.get(end.root):
             replaced = self.planned(staged, REPLACED)
-            condition += f" AND NOT EXISTS (SELECT FROM {replaced} w WHERE {SAME_ROW.format('w', 'x')})"
+            condition += f" AND NOT EXISTS (SELECT FROM {replaced} w WHERE {staged.is_row('w', 'x')})"
         return f"EXISTS (SELECT FROM {end.source} x WHERE {condition})"
 
     def _exists_written(self, staged: Staged, end: End, condition: str) -> str:

@@ -9,7 +9,7 @@ from psycopg import sql
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.model.report import RepairReport
 from jobs.repair.engine.planning.selecting import numbers_of
-from jobs.repair.engine.staging.staged import Staged, set_conflict
+from jobs.repair.engine.staging.staged import POSITION_IN_ROWS, Staged, set_conflict
 from jobs.repair.engine.tables.catalog import Reference, column_list, qualified, same_text
 from jobs.repair.engine.tables.column_types import FLOATS
 from jobs.target.tables.batches import fetch_each, run_together
@@ -80,7 +80,7 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
                 continue
             marked = session.execute(f"""
                 UPDATE {total.plan.table} p SET {set_conflict(reasons.PARTLY_BACK)}
-                FROM {total.rows} l WHERE (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)
+                FROM {total.rows} l WHERE {total.is_row("p", "l", POSITION_IN_ROWS)}
                 AND p.pgbr_action = 'update' AND p.pgbr_conflict IS NULL AND EXISTS ({related})
                 AND {total.plan.owns("p")} AND NOT {same_text("p", "l", names)}""")
             if marked.rowcount:

@@ -61,16 +61,22 @@ def merge_ahead(session: Session, tables: Sequence[Staged]) -> None:
         merge_updates(session, [staged for staged in merging if staged.live.table not in restricted])
 
 
-def merge_updates(session: Session, tables: Sequence[Staged]) -> None:
-    """Merge each update with its live row. It can be repeated, and then merges what was written since."""
+def merge_updates(session: Session, tables: Sequence[Staged]) -> bool:
+    """Merge each update with its live row, and return whether any was staged again.
+
+    It can be repeated, and then merges what was written since.
+    """
     columns = []
+    has_merged = False
     for staged in tables:
         columns += [(staged, column) for column in _examined_columns(staged)]
     probes = [f"SELECT count(*) FROM {_edited_rows(staged, column)}" for staged, column in columns]
     for (staged, column), probe in zip(columns, run_together(session, probes), strict=True):
         if probe.rows[0][0]:
             selected = f"pgbr_n, pgbr_n, true, {_values(staged, column)}"
-            _merge_column(session, staged, column, f"SELECT {selected} FROM {_edited_rows(staged, column)}")
+            query = f"SELECT {selected} FROM {_edited_rows(staged, column)}"
+            has_merged |= _merge_column(session, staged, column, query)
+    return has_merged
 
 
 def merge_histories(session: Session, staged: Staged) -> None:
@@ -147,8 +153,8 @@ def _values(staged: Staged, column: LiveColumn) -> str:
     return ", ".join([versions, *rows])
 
 
-def _merge_column(session: Session, staged: Staged, column: LiveColumn, query: str) -> None:
-    """Stage the merged changes among those that a query returns."""
+def _merge_column(session: Session, staged: Staged, column: LiveColumn, query: str) -> bool:
+    """Stage the merged changes among those that a query returns, and return whether there were any."""
     # The session cannot write while it streams the rows, which may not fit into memory.
     with SpooledTemporaryFile(MAX_BYTES_IN_MEMORY) as file:
         with hashed_joins(session), Copy(session.cursor(), writer=FileWriter(file)) as results:
@@ -157,7 +163,7 @@ def _merge_column(session: Session, staged: Staged, column: LiveColumn, query: s
                 for result in _merge_history(staged, column, list(history)):
                     results.write_row(result)
         if not file.tell():
-            return
+            return False
         file.seek(0)
         session.execute(
             f"CREATE TEMPORARY TABLE IF NOT EXISTS {RESULTS} (pgbr_n bigint, live text, merged text)"
@@ -172,6 +178,7 @@ def _merge_column(session: Session, staged: Staged, column: LiveColumn, query: s
             UPDATE {table.table} t SET {quote_identifier(column.name)} = r.{value}::{value_type}
             FROM {RESULTS} r WHERE {table.owns("t")} AND r.pgbr_n = t.pgbr_n""")
     run_together(session, [*statements, f"TRUNCATE {RESULTS}"])
+    return True
 
 
 def _merge_history(staged: Staged, column: LiveColumn, changes: list[_Change]) -> list[_Result]:

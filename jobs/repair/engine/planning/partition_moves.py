@@ -9,7 +9,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model import reasons
 from jobs.repair.engine.planning.reinserted import ROWS_PER_SECOND
-from jobs.repair.engine.staging.staged import Staged, has_rows, set_conflict
+from jobs.repair.engine.staging.staged import POSITION_IN_ROWS, Staged, has_rows, set_conflict
 from jobs.repair.engine.tables.bounded import BoundedQueries
 from jobs.repair.engine.tables.catalog import (
     Description,
@@ -37,7 +37,7 @@ def mark_moved(session: Session, staged: Staged) -> None:
         return
     has_moved = f"""{staged.plan.owns("p")} AND n.pgbr_n = p.pgbr_n AND EXISTS (
         SELECT FROM {staged.rows} l WHERE {is_same_row} AND NOT EXISTS (
-            SELECT FROM {staged.plan} x WHERE (x.pgbr_leaf, x.pgbr_tid) = (l.pgbr_leaf, l.pgbr_tid)))"""
+            SELECT FROM {staged.plan} x WHERE {staged.is_row("x", "l", POSITION_IN_ROWS)}))"""
     if staged.has_deletes:
         session.execute(f"""
             UPDATE {staged.plan.table} p SET pgbr_action = 'delete', {set_conflict(reasons.MOVED)}

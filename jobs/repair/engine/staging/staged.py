@@ -25,6 +25,7 @@ from pgbr.util.text import quote_identifier
 ADDRESS_TYPES = ("cidr", "inet", "macaddr")
 COPY_BYTES = 1 << 18
 NO_CONFLICT = 2**31 - 1
+POSITION_IN_ROWS = "{0}.pgbr_leaf, {0}.pgbr_tid"  # of a row of `Staged.rows`
 # Equal values of these types are identical, unlike the numerics 1.0 and 1.00.
 EXACT_TYPES = frozenset({
     "smallint", "integer", "bigint", "boolean", "uuid", "date",
@@ -277,6 +278,15 @@ class Staged:
         """Return a subquery for the plan's rows that have one of these actions, and no conflict."""
         listed = ", ".join(map(sql.quote, actions))
         return self.plan.where(f"pgbr_conflict IS NULL AND pgbr_action IN ({listed})")
+
+    def is_row(self, planned: str, live: str, position: str = "{0}.tableoid, {0}.ctid") -> str:
+        """Return the condition that a row of the plan is about a live row, which has this `position`.
+
+        Without the lock, a write to any column moves a row, but the planned updates never change a key.
+        """
+        if self.is_unlocked and self.changed:
+            return f"{planned}.pgbr_tid IS NOT NULL AND {self.live.same_key(planned, live)}"
+        return f"({planned}.pgbr_leaf, {planned}.pgbr_tid) = ({position.format(live)})"
 
     def with_commits(self, rows: Rows | str) -> str:
         """Return a subquery that adds `pgbr_commit` to numbered rows. Outside a set, all have the same."""

@@ -25,7 +25,7 @@ from jobs.repair.engine.model.report import (
 from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.model.value_parts import MAX_VALUE_CHARS, ValuePart, shortened
-from jobs.repair.engine.staging.staged import Staged
+from jobs.repair.engine.staging.staged import POSITION_IN_ROWS, Staged
 from jobs.repair.engine.tables.catalog import qualified, same_text
 from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
@@ -116,7 +116,7 @@ def _sample_query(staged: Staged, condition: str) -> str:
     """Return the query for the first planned rows that meet a condition, from all groups and reasons."""
     names = staged.names
     live = staged.live
-    current = "(l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)"
+    current = staged.is_row("p", "l", POSITION_IN_ROWS)
     candidates = f"{staged.plan} c"
     order = "pgbr_n"
     if staged.group_ids:

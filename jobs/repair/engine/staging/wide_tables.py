@@ -27,7 +27,10 @@ def spare_places(session: Session, changes: Changes, index: int) -> list[int]:
     if len(table.columns) <= MAX_COLUMNS - MOST_SPARE:  # The live table may have a few more.
         return []
     (found,) = find_tables(session, [table])
-    free = _free_columns(session, catalog.describe(session, found))
+    live = catalog.describe(session, found)
+    if len(live.columns) <= MAX_COLUMNS:
+        return []
+    free = _free_columns(session, live)
     places = [place for place, column in enumerate(table.columns) if column.name in free]
     for old, new in (SIDES, (OWN_PARTS["old"], OWN_PARTS["new"])):
         before = _checksums(changes, index, old)

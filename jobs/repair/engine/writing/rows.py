@@ -94,9 +94,9 @@ def write_rows(
             _fetching_by_position(session, tables),
         ):
             counts_match = not steps or _run_steps(session, steps)
-            if watcher and updates:
-                watcher.holds_rows = True
-                row_locks.update_rows(session, updates)
+        if watcher and updates:
+            watcher.holds_rows = True
+            row_locks.update_rows(session, updates)
         changed = _changed_rows(session, watched) - before
         if not counts_match or changed > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
