@@ -13,6 +13,7 @@ from jobs.connections.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.pitr.recovery.processor import private_keys_of
+from jobs.pitr.wal.kept_segments import keeping_segments
 from jobs.queue.job import Job
 from jobs.repair.checks import rules, same_transaction
 from jobs.repair.engine.model.changes import Changes
@@ -57,7 +58,7 @@ class RepairProcessor:
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
         with as_failure(control):
             row, order, conninfo = control.retry_on_outage(partial(_load_request, job))
-        with as_failure(control, conninfo.secrets), job_directory(job) as folder:
+        with as_failure(control, conninfo.secrets), job_directory(job) as folder, keeping_segments(folder):
             if order.is_preview:  # It shows every risk, because applying it accepts none by itself.
                 control.risks = RiskLog()
             run = _Run(job, control, row, order, conninfo, folder)

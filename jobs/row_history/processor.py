@@ -10,6 +10,7 @@ from jobs.connections.conninfo import conninfo_for
 from jobs.models import RestoreJob
 from jobs.pitr.recovery.processor import private_keys_of
 from jobs.pitr.recovery.replay import Progress
+from jobs.pitr.wal.kept_segments import keeping_segments
 from jobs.queue.job import Job
 from jobs.repair.previews.stored import as_worker
 from jobs.repair.processor import as_failure
@@ -33,6 +34,7 @@ class HistoryProcessor:
         with (
             as_failure(control, conninfo.secrets),
             job_directory(job) as folder,
+            keeping_segments(folder),
             report_progress(job, control, progress),
         ):
             show = partial(as_worker, job, control, stored.put_provisional, job.id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Generator, Sequence
+from collections.abc import Container, Generator, Sequence, Set
 from contextlib import closing
 from datetime import datetime
 from functools import partial
@@ -20,9 +20,10 @@ from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.host_identity import host_of
 from pgbr.postgres.wal.commits import CommitReader
+from pgbr.postgres.wal.control_records import plain_endings, time_of
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import RowChanges
-from pgbr.postgres.wal.walker import Batch
+from pgbr.postgres.wal.walker import Batch, parsing
 
 # A transaction may begin long before its commit. Reading is repeated from further back until none has.
 LOOKBACK_BYTES = (16 * 2**20, 128 * 2**20, 2**30)
@@ -56,16 +57,25 @@ def read_commits(
     control: JobControl,
     only_files: Container[int] | None = None,
     xid: int = 0,
+    since: datetime | None = None,
 ) -> Generator[RowChanges, None, None]:
     """Yield every commit from the start of a segment up to the end of a stored file of the same run.
 
-    With `only_files`, most commits that wrote to none of them are left out, but not that of `xid`.
+    With `only_files`, most commits that wrote to none of them are left out, but not that of `xid`. The same
+    goes for the commits before `since`.
     Raise `ServiceError`, `PgToolsError`, `StoreError`, `CannotDecrypt` or `Stopped`.
     """
     reader = CommitReader(only_files, timeline, server.major or 0, xid)
     with closing(read_batches(server, timeline, start_lsn, end_lsn, keys, control)) as batches:
         for batch in batches:
-            yield from user_changes(reader.read(batch))
+            yield from user_changes(reader.read(batch, ignoring=_ended_before(batch, since)))
+
+
+def _ended_before(batch: Batch, time: datetime | None) -> Set[int]:
+    """Return the batch's plain transactions if all of them ended before a time."""
+    with parsing(batch):
+        times = plain_endings(batch) if time else {}
+    return times.keys() if time and times and time_of(max(times.values())) < time else frozenset()
 
 
 def read_batches(

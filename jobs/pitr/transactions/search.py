@@ -336,7 +336,16 @@ class _Search:
         found: deque[Transaction] = deque(maxlen=self.query.max_transactions + 1)
         timeline, first, partly_read = chain.run.timeline, _own_start(chain), 0
         with closing(
-            read_commits(self._server, timeline, start, end, self.query.keys, self._control, self._files)
+            read_commits(
+                self._server,
+                timeline,
+                start,
+                end,
+                self.query.keys,
+                self._control,
+                self._files,
+                since=self._since,
+            )
         ) as commits:
             for changes in commits:
                 if changes.lsn < first or not self._since <= changes.time <= self._until:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
 
 from jobs.models.pitr import PitrServer, WalFile
+from jobs.pitr.wal import kept_segments
 from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.runtime.control import JobControl
 from pgbr.postgres.wal.heap import UNNEEDED_KINDS
@@ -47,15 +48,30 @@ def read_records(
     for first in range(0, len(starts), count):
         group = starts[first : first + count]
         with tempfile.TemporaryDirectory(dir=folder) as downloads:
-            fetch([file for start in group for file in segments[start]], Path(downloads))
-            for start in group:
+            paths = _assemble({start: segments[start] for start in group}, size, fetch, Path(downloads))
+            for start, path in paths.items():
                 control.check()
-                # A timeline's first segment begins with a copy of its parent's records.
-                timeline = max(file.timeline for file in segments[start])
-                path = Path(downloads, segment_name(timeline, start, size))
                 first_page = max(start, span.start - span.start % PAGE_BYTES)
                 wanted = range(first_page, min(start + size, span.stop))
                 yield from _read_segment(path, start, wanted, walker)
+
+
+def _assemble(segments: dict[int, list[WalFile]], size: int, fetch: Fetch, folder: Path) -> dict[int, Path]:
+    """Return the path of each segment by its start. Those that were not kept are fetched into `folder`."""
+    paths = {}
+    missing = []
+    for start, files in segments.items():
+        path = kept_segments.find(files)
+        if path is None:
+            # A timeline's first segment begins with a copy of its parent's records.
+            path = folder / segment_name(max(file.timeline for file in files), start, size)
+            missing.append(start)
+        paths[start] = path
+    if missing:
+        fetch([file for start in missing for file in segments[start]], folder)
+    for start in missing:
+        kept_segments.offer(segments[start], paths[start])
+    return paths
 
 
 def _read_segment(path: Path, start_lsn: int, span: range, walker: Walker) -> Generator[Batch, None, None]:

@@ -28,7 +28,8 @@ Step = tuple[int, int, NewRelation | None]
 class CommitReader:
     """Reports the commits that wrote to `files`, or all if that is None, and that of the transaction `xid`.
 
-    It may report others too, and always those that changed definitions or were not read from their start.
+    It may report others too, and always those that changed definitions. Unless it is after `xid`, that also
+    goes for those that were not read from their start.
     """
 
     def __init__(self, files: Container[int] | None, timeline: int, major: int, xid: int = 0) -> None:
@@ -64,7 +65,7 @@ class CommitReader:
 
     def _unconcerned(self, batch: Batch) -> set[int]:
         """Return the plain transactions that begin and end in a batch, and write to none of the files."""
-        files, counter = self._files, self._counter
+        files = self._files
         if files is None:
             return set()
         ended = set()
@@ -76,7 +77,7 @@ class CommitReader:
             elif kind in endings and control.is_plain(batch.data, start, kind):
                 ended.add(xid)
         ended -= concerned | self._begun()
-        return set(filter(counter.is_exact, ended))
+        return ended if self._xid else set(filter(self._counter.is_exact, ended))
 
     def _begun(self) -> set[int]:
         return self._relations.keys() | set(map(int, self._counter.open))

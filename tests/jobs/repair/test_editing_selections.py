@@ -205,10 +205,15 @@ def test_steady_traffic_on_a_busy_database_is_not_followed(repairs, monkeypatch)
     shop.run("""DO $$ BEGIN FOR n IN 1..1500 LOOP
         UPDATE lines SET price = n + 100 WHERE id = 2 + n * 31 % 67; COMMIT; PERFORM pg_sleep(0.001);
     END LOOP; END $$""")
-    widened = []
-    monkeypatch.setattr(listing.RecordFilter, "widened", widened.append)
+    margins, restarted = set(), listing.RecordFilter.restarted
+
+    def recording(record_filter, margin):
+        margins.add(margin)
+        return restarted(record_filter, margin)
+
+    monkeypatch.setattr(listing.RecordFilter, "restarted", recording)
     assert repairs.repair(*each(mistake), "--preview").repair["result"]["nearby"]["others"]
-    assert widened == []
+    assert margins == {listing.MARGIN}
 
 
 SHARED = """

@@ -6,6 +6,7 @@ from collections import Counter
 import psycopg
 import pytest
 
+from jobs.pitr.wal import kept_segments
 from jobs.repair.sources.from_transaction import logged_rows
 from pgbr.postgres.wal import heap
 from tests.dashboard.management.conftest import call as call
@@ -107,3 +108,34 @@ def test_a_set_has_the_rows_of_tables_that_its_first_transaction_left_alone(repa
     last = shop.commit("UPDATE items SET n = 1 WHERE id = 2")
 
     assert_explains(shop.find_both_ways(first, second, last), before, shop.snapshot())
+
+
+def test_preview_of_a_set_assembles_each_segment_once(repairs, monkeypatch):
+    monkeypatch.setattr(kept_segments, "MIN_FREE_BYTES", 0)
+    shop = repairs.start(ITEMS)
+    mistakes = []
+    for number in (1, 2):
+        switch(shop, 1)
+        mistakes.append(shop.commit(f"UPDATE items SET n = 7 WHERE id = {number}"))
+    assembled, offer = Counter(), kept_segments.offer
+
+    def counting(files, path):
+        if kept_segments._kept.get():  # Otherwise it is the command that reads.
+            assembled[tuple(sorted(file.storage_key for file in files))] += 1
+        offer(files, path)
+
+    monkeypatch.setattr(kept_segments, "offer", counting)
+    preview = repairs.repair(*each(*mistakes), "--preview")
+    assert preview.repair["result"]["tables"][0]["updated"] == 2
+    assert set(assembled.values()) == {1}
+
+
+def test_nearby_transaction_that_began_in_an_earlier_segment_is_listed_whole(repairs):
+    shop = repairs.start(ITEMS)
+    with shop.connect() as long:
+        long.execute("UPDATE items SET n = 3 WHERE id > 90")
+        switch(shop, 1)
+        shop.admin("CHECKPOINT")
+        mistake = shop.commit("UPDATE items SET n = 7 WHERE id = 1")
+        long.execute("UPDATE items SET n = 3 WHERE id = 90")
+    assert "updated 11 rows" in str(repairs.repair(*each(mistake), "--preview").repair["result"]["nearby"])

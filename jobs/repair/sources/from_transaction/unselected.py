@@ -151,7 +151,8 @@ def _commits_of(
             continue
         first, end = span
         start = scan_starts(server, run, first)[0]
-        for commit in read_commits(server, run.timeline, start, end, target.keys, control, roots):
+        commits = read_commits(server, run.timeline, start, end, target.keys, control, roots, since=own_since)
+        for commit in commits:
             if own_since < commit.time <= until:
                 yield commit
 

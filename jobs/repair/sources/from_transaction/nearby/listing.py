@@ -21,6 +21,7 @@ from jobs.pitr.recovery.route_records import find_start
 from jobs.pitr.transactions.naming import Namer, user_changes
 from jobs.pitr.transactions.scan import read_batches, scan_starts, span_of
 from jobs.pitr.transactions.summary import Transaction
+from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import Run, chains_of
 from jobs.repair.decoding.catalog import read_labels
 from jobs.repair.engine.model.changes import Changes
@@ -70,6 +71,14 @@ class _Part(NamedTuple):
 
     commits: list[RowChanges]
     end_lsn: int
+
+
+class _Commits(NamedTuple):
+    """The nearby commits in a span, and how many were not read. Unless `is_exact`, some may begin earlier."""
+
+    commits: list[RowChanges]
+    unlisted: int
+    is_exact: bool
 
 
 class _Reading(NamedTuple):
@@ -146,7 +155,7 @@ class NearbyReader:
         for reached, reach in pairwise(MARGIN * factor for factor in REACHES):
             if not (self._reaches_edge(reading, reached) and (is_quiet or reading.script.is_in_order)):
                 break
-            wider = self._read_within(record_filter.widened(reach), run, window_start)
+            wider = self._read_within(record_filter.restarted(reach), run, window_start)
             if self._is_complete:  # Otherwise it may have ended before the nearest commits.
                 reading = wider
         reading.script.mark(reading.findings)
@@ -162,16 +171,22 @@ class NearbyReader:
     def _read_within(self, record_filter: RecordFilter, run: Run, window_start: datetime) -> _Reading:
         parts = []
         everything = []
-        self._commit_count = 0
+        self._commit_count = unlisted = 0
         for span in self._spans(run, record_filter.margin):
-            commits = [one for one in self._commits(record_filter, run, span) if one.time > window_start]
+            found = self._commits(record_filter, run, span)
+            if not found.is_exact:
+                earlier = scan_starts(self._server, run, span.start)[0]
+                found = self._commits(record_filter, run, range(earlier, span.stop))
+            self._commit_count += len(found.commits)
+            unlisted += found.unlisted
+            commits = [one for one in found.commits if one.time > window_start]
             if commits:
                 parts.append(_Part(commits, span.stop))
                 everything += commits
         findings = self._read_rows(run, parts, everything)
         findings.add_keys(everything)
         script = Script(everything, self._own, findings, MARGIN)
-        return _Reading(everything, findings, script, record_filter.left_out)
+        return _Reading(everything, findings, script, unlisted)
 
     def _reaches_edge(self, reading: _Reading, reach: timedelta) -> bool:
         """Return whether the script may go on beyond the commits that were read."""
@@ -187,10 +202,12 @@ class NearbyReader:
                 periods[-1][1] = time + margin
             else:
                 periods.append([time - margin, time + margin])
+        size = segment_bytes_of(self._server)
+        first = segment_start(run.start_lsn + size - 1, size)  # A segment is read from its start.
         spans = []
         for since, until in periods:
             if found := span_of(self._server, run, since, until):
-                spans.append(range(scan_starts(self._server, run, found[0])[0], found[1]))
+                spans.append(range(max(first, segment_start(found[0], size)), found[1]))
         return _merged(spans)
 
     def _distance(self, time: datetime) -> timedelta:
@@ -201,13 +218,15 @@ class NearbyReader:
     def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
         return closing(read_batches(self._server, run.timeline, start, end, self._keys, self._control))
 
-    def _commits(self, record_filter: RecordFilter, run: Run, span: range) -> list[RowChanges]:
+    def _commits(self, record_filter: RecordFilter, run: Run, span: range) -> _Commits:
         """Return the commits within the margin, including the selected ones."""
+        record_filter = record_filter.restarted(record_filter.margin)
         reader = CommitReader(None, run.timeline, self._major)
+        last_own = max((lsn for lsn in self._own if lsn in span), default=span.stop)
         found: list[RowChanges] = []
         with self._batches(run, span.start, span.stop) as batches:
             for batch in batches:
-                if self._commit_count > MAX_COMMITS:
+                if self._commit_count + len(found) > MAX_COMMITS:
                     self._is_complete = False
                     break
                 kept = record_filter.apply(batch)
@@ -215,8 +234,9 @@ class NearbyReader:
                     is_near = self._distance(commit.time) <= record_filter.margin
                     if commit.database_oid == self._database_oid and is_near:
                         found.append(commit)
-                        self._commit_count += 1
-        return found
+                if record_filter.is_distant and batch.records[0][0] > last_own:
+                    break
+        return _Commits(found, record_filter.left_out, record_filter.is_exact)
 
     def _read_rows(self, run: Run, parts: list[_Part], commits: list[RowChanges]) -> Findings:
         findings = Findings()

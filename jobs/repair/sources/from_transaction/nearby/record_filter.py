@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from pgbr.postgres.wal import control_records as records
+from pgbr.postgres.wal.row_counts import precedes
 from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
 
 
@@ -16,6 +17,8 @@ class RecordFilter:
 
     `distance` gives a time's distance from the selected commits. `left_out` counts the database's further
     commits within the margin. Transactions with savepoints, or in several batches, are always kept.
+    It `is_exact` while all that ended within the margin are known to have begun in the records so far.
+    `is_distant` says that the last batch was beyond the margin.
     """
 
     database_oid: int
@@ -25,10 +28,13 @@ class RecordFilter:
     nearest: int
     major: int
     left_out: int = 0
+    is_exact: bool = True
+    is_distant: bool = False
+    _whole_from: int | None = None  # Transactions from this ID on began in those records.
     _open: set[int] = field(default_factory=set)
 
-    def widened(self, margin: timedelta) -> RecordFilter:
-        return replace(self, margin=margin, left_out=0, _open=set())
+    def restarted(self, margin: timedelta) -> RecordFilter:
+        return replace(self, margin=margin, left_out=0, is_exact=True, _whole_from=None, _open=set())
 
     def apply(self, batch: Batch) -> Batch:
         batch = self._without_distant(batch)
@@ -41,6 +47,9 @@ class RecordFilter:
                     record = batch.data[start : start + length]
                     endings.append((kind, records.read_ending(record, xid, kind, self.major)))
                     continue
+                if kind == records.RUNNING and self._whole_from is None:
+                    running = records.read_running(batch.data[start : start + length], self.major)
+                    self._whole_from = running.next_xid
                 last_files[xid] = file
                 if file in self.linked:
                     concerned.add(xid)
@@ -52,6 +61,7 @@ class RecordFilter:
 
     def _without_distant(self, batch: Batch) -> Batch:
         """Leave out all plain transactions if none of them is within the margin, as in most batches."""
+        self.is_distant = False
         with parsing(batch):
             times = records.plain_endings(batch)
             if not times:
@@ -61,6 +71,7 @@ class RecordFilter:
         half = (last - first) / 2
         if self.distance(first + half) <= self.margin + half:
             return batch
+        self.is_distant = True
         xids = times.keys() - self._open
         return Batch(batch.data, [header for header in batch.records if header[3] not in xids])
 
@@ -71,9 +82,11 @@ class RecordFilter:
         others = []
         for kind, ending in endings:
             xid = ending.xids[0]
+            distance = self.distance(ending.time)
+            if distance <= self.margin and (self._whole_from is None or precedes(xid, self._whole_from)):
+                self.is_exact = False
             if len(ending.xids) > 1 or xid in self._open:
                 continue
-            distance = self.distance(ending.time)
             if distance > self.margin or kind not in records.COMMITS:
                 unwanted.add(xid)
             elif xid not in concerned and split_file_key(last_files.get(xid, 0))[0] == self.database_oid:

@@ -1,0 +1,62 @@
+"""Keeping some assembled segments on disk for a job that reads the same WAL several times.
+
+The first ones are kept, because each pass would push out the latest before the next pass reaches them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from jobs.models.pitr import WalFile
+from jobs.runtime import scratch
+
+MAX_BYTES = 256 * 2**20
+MIN_FREE_BYTES = 4 * 2**30  # Speed must not take space that the job needs.
+
+
+@dataclass
+class _Kept:
+    """The segments in `folder` by the stored files from which they were assembled."""
+
+    folder: Path
+    paths: dict[frozenset[str], Path] = field(default_factory=dict)
+    size: int = 0
+
+
+_kept: ContextVar[_Kept | None] = ContextVar("kept_segments", default=None)
+
+
+@contextmanager
+def keeping_segments(folder: Path) -> Iterator[None]:
+    """Keep segments in a job's directory during the block."""
+    token = _kept.set(_Kept(folder))
+    try:
+        yield
+    finally:
+        _kept.reset(token)
+
+
+def find(files: Iterable[WalFile]) -> Path | None:
+    kept = _kept.get()
+    return kept.paths.get(_key(files)) if kept else None
+
+
+def offer(files: Iterable[WalFile], path: Path) -> None:
+    """Keep the segment that was assembled from `files`, if there is room."""
+    kept = _kept.get()
+    size = path.stat().st_size
+    if kept is None or kept.size + size > MAX_BYTES or scratch.free_bytes(kept.folder) < MIN_FREE_BYTES:
+        return
+    link = kept.folder / f"kept-segment-{kept.size}"
+    with suppress(OSError):  # Some file systems have no hard links.
+        link.hardlink_to(path)
+        kept.paths[_key(files)] = link
+        kept.size += size
+
+
+def _key(files: Iterable[WalFile]) -> frozenset[str]:
+    return frozenset(file.storage_key for file in files)
