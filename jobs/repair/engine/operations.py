@@ -64,6 +64,7 @@ from jobs.repair.engine.writing.unlocked import (
     Watcher,
     attempt_unlocked,
 )
+from jobs.repair.engine.writing.vacuum import Connect, vacuum_ahead
 from jobs.restore.tables.later_definitions import read_definitions
 from jobs.risks.found import FoundRisk
 from jobs.runtime.risk_log import RiskLog
@@ -85,12 +86,14 @@ def prepare_changes(
     policy: Policy,
     name: str,
     observer: Session,
+    connect: Connect,
     risks: RiskLog,
 ) -> tuple[RepairReport, int | None]:
     """Make the changes and write the journal `name`, without committing.
 
     Return the oid of the journal's table, or None if there was nothing to change. Raise `HasConflicts`,
-    `RiskStop` or `JobFailed`. `observer` is an idle session on the same server.
+    `RiskStop` or `JobFailed`. `observer` is an idle session on the same server, and `connect`
+    opens another in the same database.
     """
     with explaining_errors(session):
         begin_repair(session, flags, isolation="READ COMMITTED")
@@ -101,6 +104,7 @@ def prepare_changes(
         journal = Journal(undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
         changes = with_evidence(session, chosen, changes, policy)
         prepare_planning(session, tables)
+        vacuum_ahead(session, tables, connect)
         repair = partial(_repair, session, chosen, changes, policy, journal, risks)
         if unlocked.can_attempt(tables, _positions_to_reach(session, tables, changes)):
             with suppress(NeedsLock):

@@ -60,8 +60,9 @@ def apply_repair(
     lock.session_group.begin_writing()
     with _session(lock, control) as session:
         with _unchanged_on_failure(lock, control):
+            connect = partial(_session, lock, control)
             report, oid = prepare_changes(
-                session, changes, flags, policy, name, lock.any_session, control.risks
+                session, changes, flags, policy, name, lock.any_session, connect, control.risks
             )
             control.check()
             lock.confirm()

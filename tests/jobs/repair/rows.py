@@ -82,7 +82,14 @@ class Shop:
         self.journal = f"pgbr_undo_{uuid.uuid4().hex[:12]}"
         with self.connect() as session, self.connect() as observer:
             report, _ = prepare_changes(
-                session, changes, self.flags, Policy(**policy), self.journal, observer, RiskLog(accept)
+                session,
+                changes,
+                self.flags,
+                Policy(**policy),
+                self.journal,
+                observer,
+                self.connect,
+                RiskLog(accept),
             )
             session.execute("COMMIT")
         return report

@@ -165,7 +165,14 @@ def test_readers_continue_while_the_repair_is_uncommitted(shop):
     changes = shop.mistake("DELETE FROM parents WHERE uid = 1; UPDATE parents SET name = ''")
     with shop.connect() as session, shop.connect() as reader:
         operations.prepare_changes(
-            session, changes, shop.flags, operations.Policy(), "pgbr_undo_0123456789ab", reader, RiskLog()
+            session,
+            changes,
+            shop.flags,
+            operations.Policy(),
+            "pgbr_undo_0123456789ab",
+            reader,
+            shop.connect,
+            RiskLog(),
         )
         reader.execute("SET lock_timeout = '2s'")
         assert reader.execute("SELECT count(*) FROM parents, children").fetchone() == (1,)

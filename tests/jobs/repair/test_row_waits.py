@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from jobs.repair.engine.writing import row_locks, unlocked
+from jobs.repair.engine.writing import row_locks, unlocked, vacuum
+from tests.jobs.repair.rows import on_14_and_18
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import SUPERUSER
 from tests.waiting import until
@@ -62,3 +63,17 @@ def test_each_partition_is_written_without_pruning(shop, monkeypatch):
     named = [set(re.findall(r"(?:ONLY )?\S*orders\S*", statement)) for statement in statements]
     assert named == [{"ONLY public.orders_0"}, {"ONLY public.orders_1"}]
     assert shop.ask("SELECT count(*) FROM orders WHERE status ^@ 'paid'") == [20]
+
+
+@on_14_and_18
+@pytest.mark.parametrize(("rows", "vacuums"), [(100, 2), (5, 0)])
+def test_table_is_vacuumed_only_before_the_revert_of_a_large_share(shop, monkeypatch, rows, vacuums):
+    monkeypatch.setattr(vacuum, "MIN_ROWS", 5)
+    shop.run(ORDERS.replace("20000", "100"))
+    shop.run("UPDATE orders SET visits = 1")
+    changes = shop.mistake(f"UPDATE orders SET status = 'lost' WHERE uid <= {rows}")
+    statistics = "SELECT sum({})::int FROM pg_stat_user_tables WHERE relname ^@ 'orders_'"
+    until(lambda: shop.ask(statistics.format("n_tup_upd")) == [100 + rows], "the updates are counted")
+    shop.repair(changes)
+    until(lambda: shop.ask(statistics.format("n_tup_upd")) == [100 + 2 * rows], "the revert is counted")
+    assert shop.ask(statistics.format("vacuum_count")) == [vacuums]
