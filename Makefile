@@ -4,7 +4,7 @@
 #   make run          Run the web server and one worker at http://127.0.0.1:8000
 #   make test         Run the cheap tests, and one real backup, restore, migration, history and revert
 #   make test-changed Also run the tests of the files changed since tests/base.txt (or SINCE=COMMIT)
-#   make test-all     Run every test, which takes several hours, or one of nine parts (PART=1)
+#   make test-all     Run every test, which takes several hours, or one of ten parts (PART=1)
 #   make test-costs   Measure the tests, and update tests/costs.txt
 #   make test-slow    Run the slow tests
 #   make e2e          Run the browser tests
@@ -43,7 +43,7 @@ E2E_PROCESSES ?= 3
 # quick, changed, merge, ci or all. See tests/README.md.
 TIER = quick
 # PART=3 is the third of these parts, and PART=3/4 is the third of four.
-PARTS := 9
+PARTS := 10
 SELECTION = --tier $(TIER) $(if $(SINCE),--since "$(SINCE)") $(if $(MINUTES),--minutes $(MINUTES)) \
   $(if $(PART),--part $(PART)$(if $(findstring /,$(PART)),,/$(PARTS)))
 # A test that runs longer than this prints every thread's traceback and fails.

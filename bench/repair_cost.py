@@ -41,9 +41,12 @@ LIMITS = {
     cases.UNDO_TRIPS: 150,
 }
 # At the largest size, relative to the other checkout.
-TIME_AIMS = {"revert": 0.2, "dump": 0.5, "update": 1.0, "tenants": 0.2}
+TIME_AIMS = {"revert": 0.2, "dump": 0.5, "update": 1.0}
 GROWTH_AIM = 2.0  # a one-row revert's time at the largest size, relative to the smallest
 PROGRESS_AIM = 10
+TENANTS_AIM = 0.2  # of the CPU time of 1.5.0
+
+Repair = Callable[[Site, Instance], Figures]
 
 
 @dataclass(frozen=True)
@@ -83,19 +86,22 @@ class Comparison:
         self._cases: list[Case] = []
         self._failed: list[str] = []
 
-    def measure(self, part: str, title: str, site: Site, repair: Callable[[Instance], Figures]) -> None:
+    def measure(
+        self, part: str, title: str, site: Site, repair: Repair, other_site: Site | None = None
+    ) -> None:
+        """Run a repair with each checkout. The other one uses `other_site`, if there is one."""
         self._facts["server"] = ".".join(map(str, site.source.version))
         case = Case(part, title, {}, {})
         self._cases.append(case)
-        turns = [(CHECKOUT, case.ours)]
+        turns = [(CHECKOUT, site, case.ours)]
         if self._other:
-            turns.append((self._other, case.other))
-        runs: dict[Path, list[Figures]] = {checkout: [] for checkout, _ in turns}
-        for checkout, medians in turns * self._rounds:
+            turns.append((self._other, other_site or site, case.other))
+        runs: dict[Path, list[Figures]] = {checkout: [] for checkout, _, _ in turns}
+        for checkout, own_site, medians in turns * self._rounds:
             _log(f"{title}: {checkout}")
             try:
-                with site.turn_of(checkout) as instance:
-                    figures = repair(instance)
+                with own_site.turn_of(checkout) as instance:
+                    figures = repair(own_site, instance)
             except (SystemExit, Exception) as error:
                 if isinstance(error, SystemExit) and isinstance(error.code, int):  # from SIGTERM
                     raise
@@ -144,8 +150,11 @@ def _aims_at_largest(smallest: Case, largest: Case) -> list[Aim]:
         ratio = largest.ours[TIME] / smallest.ours[TIME]
         aims.append(at_most(f"{largest.title}: time / smallest size's", ratio, GROWTH_AIM, "x"))
     if largest.part == "tenants" and smallest.ours:
-        ratio = largest.ours[cases.PREVIEW] / smallest.ours[cases.PREVIEW]
-        aims.append(at_most(f"{largest.title}: preview / that of a tenth", ratio, 10, "x"))
+        ratio = largest.ours[cases.PREVIEW_CPU] / smallest.ours[cases.PREVIEW_CPU]
+        aims.append(at_most(f"{largest.title}: {cases.PREVIEW_CPU} / that of a tenth", ratio, 10, "x"))
+    if largest.part == "tenants" and largest.other:
+        ratio = largest.ours[cases.CPU] / largest.other[cases.CPU]
+        aims.append(at_most(f"{largest.title}: {cases.CPU} / other checkout's", ratio, TENANTS_AIM, "x"))
     if largest.part == "dump":
         shown = largest.ours[cases.PROGRESS]
         aims.append(at_least(f"{largest.title}: {cases.PROGRESS}", shown, PROGRESS_AIM))
@@ -158,18 +167,20 @@ def distant_tables(found: Comparison, given: argparse.Namespace) -> None:
     delay = given.delay / 1000
     title = f"{given.tables * given.table_rows:,} rows in {given.tables} tables, {given.delay} ms away"
     with new_site(found.oldest, cases.CUSTOMERS, *statements, delay=delay) as site:
-        found.measure("distant", title, site, partial(cases.revert_tables, site, tables, delay))
+        found.measure("distant", title, site, partial(cases.revert_tables, tables, delay))
 
 
 def large_update(found: Comparison, rows: int) -> None:
     with new_site(found.oldest) as site:
-        found.measure("update", f"{rows:,} updated rows", site, partial(cases.revert_update, site, rows))
+        found.measure("update", f"{rows:,} updated rows", site, partial(cases.revert_update, rows))
 
 
 def many_tenants(found: Comparison, count: int) -> None:
-    with new_site(found.oldest, cases.CUSTOMERS, cases.TENANTS.format(count=count)) as site:
+    statements = cases.CUSTOMERS, cases.TENANTS.format(count=count)
+    # An earlier release cannot read the repairs of a later one.
+    with new_site(CHECKOUT, *statements) as site, new_site(found.oldest, *statements) as other_site:
         title = f"One updated row in each of {count} schemas"
-        found.measure("tenants", title, site, partial(cases.revert_tenants, site, count))
+        found.measure("tenants", title, site, partial(cases.revert_tenants, count), other_site)
 
 
 def single_rows(found: Comparison, megabytes: int, given: argparse.Namespace) -> None:
@@ -184,16 +195,16 @@ def single_rows(found: Comparison, megabytes: int, given: argparse.Namespace) ->
             with site.turn_of(found.oldest):
                 cases.write_wal(site, rows, wal)
             title = f"One updated row of {size}, after {wal:,} MB of WAL"
-            found.measure("revert", title, site, partial(cases.revert_row, site, keys))
+            found.measure("revert", title, site, partial(cases.revert_row, keys))
         if "preview" in given.parts:
             title = f"A preview of one updated row of {size}"
-            found.measure("preview", title, site, partial(cases.preview_rows, site, keys))
+            found.measure("preview", title, site, partial(cases.preview_rows, keys))
         if "dump" in given.parts:
             _log("Taking the dump")
             with site.turn_of(found.oldest) as instance:
                 backup = instance.result("backup", "source")["id"]
             title = f"One deleted row of {size}, from a dump"
-            found.measure("dump", title, site, partial(cases.row_from_dump, site, keys, backup))
+            found.measure("dump", title, site, partial(cases.row_from_dump, keys, backup))
 
 
 def _commit_of(checkout: Path) -> str:

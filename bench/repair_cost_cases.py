@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -9,7 +11,7 @@ from statistics import median
 from typing import Any
 
 from bench.instance import Instance, growth_samples, job_seconds, sampled
-from bench.processes import MB, own_processes, stable_memory, watched
+from bench.processes import MB, cpu, own_processes, stable_memory, watched
 from bench.repair import CREATE, inserting
 from bench.repair_cost_site import Site
 from tests.workers import CHECKOUT
@@ -26,6 +28,8 @@ OTHER_ROWS_WAIT = "longest wait of a writer of other rows / bare UPDATE"
 SAME_ROWS_WAIT = "longest wait of a writer of those rows / bare UPDATE"
 PREVIEW = "preview (s)"
 APPLY = "Apply (s)"
+CPU = "CPU time (s)"
+PREVIEW_CPU = "preview's CPU time (s)"
 FAILED = "Apply failed"
 GROWTH = "growth of the worker (MB)"
 TRIPS = "writers' wait (round trips)"
@@ -65,7 +69,7 @@ def write_wal(site: Site, rows: int, megabytes: int) -> None:
     site.settle()
 
 
-def revert_row(site: Site, keys: Iterator[int], instance: Instance) -> Figures:
+def revert_row(keys: Iterator[int], site: Site, instance: Instance) -> Figures:
     expected = site.checksums(["accounts"])
     mistake = f"UPDATE accounts SET balance = -1 WHERE id = {next(keys)}"
     transaction, _ = _commit(site, instance, mistake, "accounts")
@@ -75,7 +79,7 @@ def revert_row(site: Site, keys: Iterator[int], instance: Instance) -> Figures:
     return times | {SCRATCH: max(scratch) / MB}
 
 
-def preview_rows(site: Site, keys: Iterator[int], instance: Instance) -> Figures:
+def preview_rows(keys: Iterator[int], site: Site, instance: Instance) -> Figures:
     """Return the median time of previews of one updated row each, which leave the rows wrong."""
     seconds = []
     for _ in range(PREVIEWS):
@@ -86,7 +90,7 @@ def preview_rows(site: Site, keys: Iterator[int], instance: Instance) -> Figures
     return {TIME: median(seconds)}
 
 
-def row_from_dump(site: Site, keys: Iterator[int], backup: str, instance: Instance) -> Figures:
+def row_from_dump(keys: Iterator[int], backup: str, site: Site, instance: Instance) -> Figures:
     expected = site.checksums(["accounts"])
     key = next(keys)
     site.query(f"DELETE FROM accounts WHERE id = {key}")
@@ -100,7 +104,7 @@ def row_from_dump(site: Site, keys: Iterator[int], backup: str, instance: Instan
     return times | {SERVER_DISK: (max(disk) + wal) / MB, PROGRESS: len(set(percents) - {None})}
 
 
-def revert_update(site: Site, rows: int, instance: Instance) -> Figures:
+def revert_update(rows: int, site: Site, instance: Instance) -> Figures:
     # A new table and base backup spare the second checkout the dead rows and the WAL of the first.
     site.query(CREATE.format(rows=rows), "VACUUM (FREEZE, ANALYZE)")
     instance.back_up()
@@ -117,27 +121,36 @@ def revert_update(site: Site, rows: int, instance: Instance) -> Figures:
     return times | {BARE: bare, **relative, GROWTH: watch.highest.total - idle}
 
 
-def revert_tenants(site: Site, count: int, instance: Instance) -> Figures:
+def revert_tenants(count: int, site: Site, instance: Instance) -> Figures:
     """Preview and apply the revert of one row in each tenant's schema. Another checkout's Apply may fail."""
     tables = [f"tenant_{number}.items" for number in range(1, count + 1)]
     expected = site.checksums(tables)
     mistake = "; ".join(f"UPDATE {table} SET status = status || '?' WHERE id = 1" for table in tables)
-    transaction, _ = _commit(site, instance, mistake, tables[0])
+    transaction, _ = _commit(site, instance, mistake, tables[-1])
+    before = _cpu_seconds(site, instance)
     preview = instance.result("repair", "source", "--transaction", transaction, "--preview")
-    try:
-        job = instance.result("repair", "source", "--apply", preview["id"], "--yes")
-    except SystemExit:
-        if instance.checkout == CHECKOUT:
-            raise
-        job = instance.result("job", "list", "--limit", "1")
-    else:
+    figures = {PREVIEW: job_seconds(preview), PREVIEW_CPU: _cpu_seconds(site, instance) - before}
+    # The command prints its job even if that fails.
+    options = ["--apply", preview["id"], "--yes", "--json"]
+    with instance.start(
+        "repair", "source", *options, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as apply:
+        job = json.loads(apply.communicate()[0].splitlines()[-1])
+    figures |= {APPLY: job_seconds(job), CPU: _cpu_seconds(site, instance) - before}
+    has_failed = job["status"] != "completed"
+    if instance.checkout == CHECKOUT or not has_failed:
         _require_rows(site, tables, expected)
         instance.run("undo", job["id"], "--drop", "--yes")
-    times = {PREVIEW: job_seconds(preview), APPLY: job_seconds(job)}
-    return {TIME: sum(times.values()), **times, FAILED: job["status"] != "completed"}
+    return {TIME: figures[PREVIEW] + figures[APPLY], **figures, FAILED: has_failed}
 
 
-def revert_tables(site: Site, tables: list[str], delay: float, instance: Instance) -> Figures:
+def _cpu_seconds(site: Site, instance: Instance) -> float:
+    """Return the CPU time so far of the worker with its tools, and of the source's ended sessions."""
+    spent = cpu([*own_processes(instance.worker), site.source.cluster.pid() or 0])
+    return spent.own + spent.tools
+
+
+def revert_tables(tables: list[str], delay: float, site: Site, instance: Instance) -> Figures:
     expected = site.checksums(tables)
     mistake = "; ".join(f"UPDATE {table} SET status = status || '?'" for table in tables)
     transaction, _ = _commit(site, instance, mistake, tables[0])

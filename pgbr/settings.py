@@ -90,7 +90,7 @@ SESSION_COOKIE_NAME, CSRF_COOKIE_NAME = f"{_prefix}pgbr_session{_suffix}", f"{_p
 SESSION_COOKIE_AGE = 7 * 86400  # Counted from login, regardless of activity.
 PASSWORD_RESET_TIMEOUT = 3 * 86400  # The lifetime of a one-time login link.
 # A repair's preview has a checkbox for each changed column of each table, which can exceed Django's 1,000.
-DATA_UPLOAD_MAX_NUMBER_FIELDS = 20_000
+DATA_UPLOAD_MAX_NUMBER_FIELDS = 8000
 SECURE_HSTS_SECONDS = 365 * 86400 if SECURE_COOKIES else 0
 SECURE_CONTENT_TYPE_NOSNIFF = True
 SECURE_REFERRER_POLICY = "same-origin"

@@ -8,19 +8,8 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 
 EXIT_REFUSED = 2
-MAX_NUMBER = 2**31 - 1
+MAX_NUMBER = 2**31 - 1  # No integer option needs more than PostgreSQL's type integer holds.
 GIVEN = "given_options"  # The parsed options have all values of each single-value option here, by dest.
-
-
-def whole_number(text: str) -> int:
-    """Parse the value of an integer option. No option needs more than PostgreSQL's type integer holds."""
-    try:
-        number = int(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"invalid int value: {text[:40]!r}") from None
-    if abs(number) > MAX_NUMBER:
-        raise argparse.ArgumentTypeError(f"the number is out of range; use one up to {MAX_NUMBER:,}")
-    return number
 
 
 class _StoreAndRecord(argparse._StoreAction):
@@ -63,7 +52,7 @@ def _split(text: str) -> list[str]:
 class RepeatCheckingCommand(BaseCommand):
     """A command that warns if a single-value option is repeated with another value, and uses the last one.
 
-    With `refuses_repeated_options`, it exits with status 2 instead.
+    With `refuses_repeated_options`, it exits with status 2 instead. So it does for a huge number.
     """
 
     refuses_repeated_options = False
@@ -71,17 +60,22 @@ class RepeatCheckingCommand(BaseCommand):
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
         parser = super().create_parser(prog_name, subcommand, **kwargs)
         self._flags_by_dest: dict[str, str] = {}
+        self._integers: dict[str, str] = {}
         # Django creates the parser and adds the options in one call, so no action can be registered before.
         for action in parser._actions:
-            if action.type is int:
-                action.type = whole_number
             if type(action) is argparse._StoreAction and action.option_strings:
                 action.__class__ = _StoreAndRecord
                 self._flags_by_dest.setdefault(action.dest, action.option_strings[0])
+            if action.type is int and action.option_strings:
+                self._integers[action.dest] = action.option_strings[0]
         return parser
 
     def execute(self, *arguments: Any, **options: Any) -> str | None:
         stderr = OutputWrapper(options["stderr"]) if options.get("stderr") else self.stderr
+        for dest, flag in self._integers.items():
+            if abs(int(options.get(dest) or 0)) > MAX_NUMBER:
+                problem = f"{flag} is out of range. Use a number up to {MAX_NUMBER:,}."
+                raise CommandError(problem, returncode=EXIT_REFUSED)
         for dest, values in options.pop(GIVEN, {}).items():
             if all(value == values[-1] for value in values):
                 continue

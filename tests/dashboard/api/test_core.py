@@ -60,7 +60,7 @@ def test_api_accepts_empty_bodies_a_bom_and_json_sent_with_a_form_content_type(
 def test_api_error_names_the_invalid_parameter_but_not_its_value(api: ApiClient) -> None:
     job = "/jobs/00000000-0000-4000-8000-000000000000"
     assert refusal(api.get("/jobs?page=2")) == (422, "unknown_field", "page")
-    assert refusal(api.get("/jobs?" + "a&" * 2000)) == (400, "bad_request", None)
+    assert refusal(api.get("/jobs?" + "a&" * 10_000)) == (400, "bad_request", None)
     for path, field in [
         ("/jobs?limit=201", "limit"), ("/jobs?limit=1&limit=2", "limit"), ("/jobs?status=s3cret", "status"),
         ("/jobs?cursor=s3cret", "cursor"), ("/jobs?database=%00", "database"), ("/jobs/s3cret", "id"),

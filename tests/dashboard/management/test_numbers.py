@@ -1,12 +1,10 @@
 """Every integer option of every command refuses a huge number."""
 
-import argparse
-
 import pytest
 from django.core.management import get_commands, load_command_class
 from django.core.management.base import CommandError
 
-from dashboard.management.repeated_options import whole_number
+from dashboard.management.repeated_options import RepeatCheckingCommand
 
 HUGE = "9" * 21
 
@@ -16,13 +14,13 @@ def test_every_integer_option_refuses_a_huge_number():
     for name, app in get_commands().items():
         if app != "dashboard":
             continue
-        parser = load_command_class(app, name).create_parser("pgbr", name)
-        for action in parser._actions:
-            assert action.type is not int or action.choices, (name, action.dest)
-            if action.type is whole_number and not action.choices:
+        command = load_command_class(app, name)
+        for action in command.create_parser("pgbr", name)._actions:
+            if action.type is int and not action.choices:
                 checked += 1
-                with pytest.raises((CommandError, argparse.ArgumentError), match="out of range"):
-                    parser.parse_args([action.option_strings[0], HUGE])
+                with pytest.raises(CommandError, match="out of range") as refused:
+                    RepeatCheckingCommand.execute(command, **{action.dest: int(HUGE)})
+                assert refused.value.returncode == 2
     assert checked > 10
 
 

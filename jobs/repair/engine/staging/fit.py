@@ -92,7 +92,10 @@ def live_tables(session: Session, tables: Sequence[TableChanges]) -> list[Table 
     named = queries.find_tables(session, [one.key for one in tables if one.is_compared])
     by_key = {table.key: table for table in named}
     by_oid = {table.oid: table for table in queries.tables_by_oid(session, [one.oid for one in tables])}
-    return [by_key.get(one.key) if one.is_compared else by_oid.get(one.oid) for one in tables]
+    found = []
+    for one in tables:
+        found.append(by_key.get(one.key) if one.is_compared else by_oid.get(one.oid))
+    return found
 
 
 def find_tables(session: Session, tables: Sequence[TableChanges]) -> list[Table]:

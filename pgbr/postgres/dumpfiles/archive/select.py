@@ -90,7 +90,8 @@ def select_entries(
     if tables and not schemas:
         remaining = {key for dump_id, key in selector.relations.of.items() if dump_id in selected}
         index = NameIndex(remaining)
-        for pattern in [NamePattern(text, 1) for text in tables]:
+        for text in tables:
+            pattern = NamePattern(text, 1)
             pattern.require_unambiguous(index.candidates(pattern))
     ids = {dump_id for dump_id in selected if not selector.is_dangling(toc.by_id[dump_id], selected)}
     if needed:
