@@ -305,7 +305,8 @@ class ArchiveLoader:
         except ToolFailed as error:
             if self._restore_errors.is_commit_unanswered:
                 is_committed = self._transaction.find_outcome()
-                self.committing, self.committed = is_committed is not False, is_committed is True
+                self.committing = is_committed is not False
+                self.committed = is_committed is True
                 if is_committed:
                     return
             self.lock.check()

@@ -22,8 +22,10 @@ from pgbr.util.threads import run_alongside
 # Returns whether a new session sees the transaction's changes.
 Evidence = Callable[[Session], bool]
 
-CONNECT_ATTEMPTS, RETRY_SECONDS = 15, 2.0  # A server that has crashed needs time to restart.
-FIRST_POLL_SECONDS, POLL_SECONDS = 0.005, 0.1
+CONNECT_ATTEMPTS = 15  # A server that has crashed needs time to restart.
+RETRY_SECONDS = 2.0
+FIRST_POLL_SECONDS = 0.005
+POLL_SECONDS = 0.1
 WILL_CHECK = "pgbr checks this as soon as the server is reachable and updates this job."
 # A crash replaces the background processes, even if the postmaster survives it.
 SERVER_RUN = """
@@ -74,7 +76,8 @@ class ToolTransaction:
             yield
 
     def _look(self, done: threading.Event) -> None:
-        lock, pause = self._lock, FIRST_POLL_SECONDS
+        lock = self._lock
+        pause = FIRST_POLL_SECONDS
         names = [lock.application_name, lock.name]
         with suppress(psycopg.Error, JobFailed):
             while self._sent is None and not done.wait(pause):

@@ -294,7 +294,8 @@ def _combine(
     progress.total = backup.stored_bytes(names)
     with ExitStack() as stack:
         # Large files are verified and synced while they are still cached, and the next ones are unpacked.
-        verifying, syncing = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
+        verifying = ThreadPoolExecutor(1)
+        syncing = ThreadPoolExecutor(1)
         for pool in (verifying, syncing):
             stack.callback(pool.shutdown, cancel_futures=True)
         steps = []

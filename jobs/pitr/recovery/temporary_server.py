@@ -88,7 +88,10 @@ class TemporaryServer:
         part: Part | None = None,
     ) -> None:
         self.part, on_line = part, partial(part.watch, on_line) if part else on_line
-        self.source, self.major, self._control, self._log = source, source.major or 0, control, on_line
+        self.source = source
+        self.major = source.major or 0
+        self._control = control
+        self._log = on_line
         self.ran_out_of_space = self.is_kept = False
         try:
             self.chosen_settings = settings.validate_recovery_settings(source.recovery_settings)

@@ -29,7 +29,8 @@ class Verifier:
     """
 
     def __init__(self, server: TemporaryServer, control: JobControl) -> None:
-        self._server, self._control = server, control
+        self._server = server
+        self._control = control
         self._entries: dict[str, bytes] = {}
         self._verified: list[str] = []
 

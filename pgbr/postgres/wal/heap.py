@@ -153,7 +153,8 @@ class HeapReader:
         # Most changes have one block, a known page and no image.
         if page and tag == SHORT_DATA and not (block_id or flags & BEGINS_PAGE):
             main_at = ONE_BLOCK_BYTES + data_bytes
-            written, main = record[ONE_BLOCK_BYTES:main_at], record[main_at:]
+            written = record[ONE_BLOCK_BYTES:main_at]
+            main = record[main_at:]
         else:
             blocks, main = split_record(record, self._major)
             number, flags, image, compression, written = blocks[0]

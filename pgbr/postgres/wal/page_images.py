@@ -37,7 +37,9 @@ def decompress_image(image: bytes, compression: int, limit: int) -> bytes:
 @lru_cache(maxsize=4)  # A value is compared with the row's previous version, and then with its next.
 def _pglz(data: bytes, limit: int) -> bytes:
     """Each bit of a control byte announces a literal byte, or the length and distance of earlier output."""
-    output, position, end = bytearray(), 0, len(data)
+    output = bytearray()
+    position = 0
+    end = len(data)
     while position < end and len(output) < limit:
         control = data[position]
         position += 1
@@ -47,7 +49,8 @@ def _pglz(data: bytes, limit: int) -> bytes:
                 position += literals
             elif position < end:
                 first = data[position]
-                length, distance = (first & 0x0F) + 3, (first & 0xF0) << 4 | data[position + 1]
+                length = (first & 0x0F) + 3
+                distance = (first & 0xF0) << 4 | data[position + 1]
                 position += 2
                 if length == LONG_MATCH:
                     length += data[position]

@@ -1,4 +1,4 @@
-"""Repairing a table whose columns leave no room for pgbr's own in a temporary table.
+"""Repairing a table that has too many columns for a temporary table to add pgbr's.
 
 It is staged without a few columns that the mistake did not change, and that nothing else depends on. That
 works only for updates, because a deleted or inserted row needs all its columns.
@@ -17,7 +17,7 @@ from jobs.repair.engine.tables.catalog import Description
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 
-MAX_COLUMNS = 1592  # PostgreSQL allows 1,600, and the plan has eight of its own.
+MAX_COLUMNS = 1592  # PostgreSQL allows 1,600, and the plan adds eight.
 MOST_SPARE = 8
 
 
