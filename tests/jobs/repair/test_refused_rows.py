@@ -63,7 +63,8 @@ CASES = {
         ["(1,1,3)", "(2,15,19)"], violates("apart")),
     "check that raises an error": (STAYS.format("CONSTRAINT root CHECK (sqrt(b - a) < 9)"), EXTEND, SHORTEN,
         ["(1,1,3)", "(2,15,19)"], violates("root")),
-    "index that raises an error": (USERS, DELETE, "CREATE UNIQUE INDEX number ON t ((v::int))",
+    # A plain build also indexes the deleted rows while any older snapshot exists.
+    "index that raises an error": (USERS, DELETE, "CREATE UNIQUE INDEX CONCURRENTLY number ON t ((v::int))",
         ["(2,2)"], violates("number")),
     "function that raises an error": (USERS, DELETE, """CREATE FUNCTION valid(v text) RETURNS bool
         LANGUAGE plpgsql AS $$BEGIN IF v = 'a' THEN RAISE check_violation; END IF; RETURN true; END$$;
