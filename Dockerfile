@@ -1,10 +1,10 @@
 # One image for the web server and the workers. deploy/container/entrypoint lists the roles it can run.
-FROM python:3.13-slim-bookworm AS build
+FROM python:3.14-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN pip wheel --no-cache-dir --no-deps --wheel-dir /dist .
 
-FROM python:3.13-slim-bookworm
+FROM python:3.14-slim-bookworm
 
 # "full" has the servers that drills, recoveries and the embedded database run. "slim" has only the client programs,
 # and downloads a server on first use.

@@ -1,4 +1,4 @@
-# Requires only Linux, Python 3.11 or newer and make. Packages are installed in .venv, and PostgreSQL in var.
+# Requires only Linux, Python 3.14 or newer and make. Packages are installed in .venv, and PostgreSQL in var.
 #
 #   make demo         Back up and restore a sample database, and revert a wrong DELETE
 #   make run          Run the web server and one worker at http://127.0.0.1:8000
@@ -28,7 +28,9 @@
 #   make test-newest  Run the repair and WAL tests with the newest build of each PostgreSQL version
 #   make test-locked  Run the quick tests with the image's Python version and locked packages
 
-PYTHON ?= python3
+# lz4 has no wheel for Python 3.15 yet, so the version in .python-version is preferred.
+PYTHON_VERSION := $(file < .python-version)
+PYTHON ?= $(or $(shell command -v python$(PYTHON_VERSION)),python3)
 PYTEST_ARGS ?=
 VENV := .venv
 PY := $(VENV)/bin/python
@@ -64,9 +66,9 @@ help:
 
 # Created only if it is missing, so that upgrading the system's python3 does not rebuild it.
 $(PY):
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
-	  echo "pgbr needs Python 3.11 or newer; '$(PYTHON)' is $$($(PYTHON) --version 2>&1)." >&2; \
-	  echo "Specify another interpreter: make PYTHON=python3.12 ..." >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null || { \
+	  echo "pgbr needs Python 3.14 or newer; '$(PYTHON)' is $$($(PYTHON) --version 2>&1)." >&2; \
+	  echo "Specify another interpreter: make PYTHON=python3.14 ..." >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 	  echo "'$(PYTHON)' cannot create virtual environments. Install its venv module" >&2; \
 	  echo "(Debian and Ubuntu: apt-get install python3-venv)." >&2; exit 1; }

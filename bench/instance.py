@@ -14,14 +14,12 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.installation import LONGEST_JOB
 from tests.workers import CHECKOUT, INHERITED
 
 SAMPLE_SECONDS = 0.2
-
-Value = TypeVar("Value")
 
 
 @dataclass
@@ -101,7 +99,7 @@ def running_instance(checkout: Path = CHECKOUT, /, **variables: str) -> Iterator
 
 
 @contextmanager
-def sampled(read: Callable[[], Value], seconds: float = SAMPLE_SECONDS) -> Iterator[list[Value]]:
+def sampled[Value](read: Callable[[], Value], seconds: float = SAMPLE_SECONDS) -> Iterator[list[Value]]:
     """Yield a list that collects the results of `read` while the block runs."""
     done = threading.Event()
     samples = [read()]

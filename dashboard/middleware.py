@@ -151,7 +151,7 @@ class TimeZoneMiddleware(Middleware):
 def zone_or_utc(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name) if 0 < len(name) <= MAX_ZONE_NAME_CHARS else ZoneInfo("UTC")
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         return ZoneInfo("UTC")
 
 

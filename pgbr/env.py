@@ -11,9 +11,10 @@ import ipaddress
 import os
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, tzinfo
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote, urlsplit
 from zoneinfo import ZoneInfo
 
@@ -23,7 +24,6 @@ from django.core.exceptions import ImproperlyConfigured
 from pgbr import env_file, paths, s3_options, text_files
 from pgbr.state import default_home
 
-Value = TypeVar("Value", int, float)
 MAX_SECRET_BYTES = 2**20
 DATABASE_URL_FORMAT = (
     "postgresql://user:password@host:port/database (percent-encode @ : / ? # % in values, such as @ as %40)"
@@ -142,7 +142,7 @@ def log_format() -> str:
     return choice("LOG_FORMAT", "text", ["text", "json"], {"plain": "text", "console": "text"})
 
 
-def _parse_number(
+def _parse_number[Value: (int, float)](
     name: str, default: Value, parse: Callable[[str], Value], minimum: float, maximum: float, expected: str
 ) -> Value:
     given = text(name)
@@ -165,7 +165,7 @@ def shell_time_zone() -> tzinfo:
             return ZoneInfo(name)
         with Path(name).open("rb") as file:
             return ZoneInfo.from_file(file)
-    except (LookupError, ValueError, OSError):  # The C library also understands rules such as "EST5".
+    except LookupError, ValueError, OSError:  # The C library also understands rules such as "EST5".
         return datetime.now().astimezone().tzinfo or UTC
 
 
@@ -209,11 +209,25 @@ def direct_database_url() -> str:
     return given
 
 
-def email() -> dict[str, Any]:
-    """Convert EMAIL_URL to Django email settings.
+@dataclass(frozen=True)
+class SmtpServer:
+    """The mail server in EMAIL_URL. An empty host disables email."""
 
-    If it is not set, EMAIL_HOST is "". Errors omit the URL, which may contain a password.
-    """
+    host: str = ""
+    port: int = 25
+    user: str = ""
+    password: str = field(default="", repr=False)
+    use_starttls: bool = False
+    use_ssl: bool = False
+    is_insecure: bool = False
+
+    @property
+    def has_password(self) -> bool:
+        return bool(self.user and self.password)
+
+
+def smtp_server() -> SmtpServer:
+    """Parse EMAIL_URL. Errors omit the URL, which may contain a password."""
     given = secret("EMAIL_URL")
     try:
         parts = urlsplit(given or "smtp:")
@@ -223,15 +237,15 @@ def email() -> dict[str, Any]:
     if not valid:
         raise ImproperlyConfigured(f"EMAIL_URL is not of the form {EMAIL_URL_FORMAT}")
     port, tls, ssl = SMTP_SCHEMES[parts.scheme]
-    return {
-        "EMAIL_HOST": parts.hostname or "",
-        "EMAIL_PORT": parts.port or port,
-        "EMAIL_HOST_USER": unquote(parts.username or ""),
-        "EMAIL_HOST_PASSWORD": unquote(parts.password or ""),
-        "EMAIL_USE_TLS": tls,
-        "EMAIL_USE_SSL": ssl,
-        "EMAIL_INSECURE": parts.scheme == "smtp+insecure",
-    }
+    return SmtpServer(
+        host=parts.hostname or "",
+        port=parts.port or port,
+        user=unquote(parts.username or ""),
+        password=unquote(parts.password or ""),
+        use_starttls=tls,
+        use_ssl=ssl,
+        is_insecure=parts.scheme == "smtp+insecure",
+    )
 
 
 def webhook_proxy() -> str:

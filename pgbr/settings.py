@@ -115,6 +115,8 @@ INSTALLED_APPS = [
     "jobs.apps.JobsConfig",
     "schedules.apps.SchedulesConfig",
 ]
+# ArrayField uses nothing that django.contrib.postgres sets up, and that app adds queries to every process.
+SILENCED_SYSTEM_CHECKS = ["postgres.E005"]
 MIDDLEWARE = [
     "dashboard.middleware.ClientAddressMiddleware",
     "dashboard.middleware.AuditAddressMiddleware",
@@ -219,9 +221,7 @@ STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
 
 # Notifications --------------------------------------------------------------------------------------
 
-EMAIL_INSECURE: bool  # Django declares the other settings of the next line.
-globals().update(env.email())  # Sets EMAIL_HOST and related settings. An empty host disables email.
-EMAIL_TIMEOUT = 30  # Seconds for each reply.
+SMTP_SERVER = env.smtp_server()
 DEFAULT_FROM_EMAIL = env.text("DEFAULT_FROM_EMAIL", "pgbr@localhost")
 WEBHOOK_PROXY = env.webhook_proxy()
 

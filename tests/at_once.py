@@ -5,14 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from django.db import connections
 
-Result = TypeVar("Result")
 
-
-def at_once(count: int, work: Callable[[], Result]) -> list[Result]:
+def at_once[Result](count: int, work: Callable[[], Result]) -> list[Result]:
     """Run `work` in `count` threads that start together, and return the results.
 
     Each thread uses a separate database connection. Exceptions propagate to the caller.

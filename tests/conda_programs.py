@@ -1,6 +1,6 @@
 """Prints the directory with the programs of a conda-forge package, and downloads the package if needed.
 
-python -m tests.conda_programs python 3.13
+python -m tests.conda_programs python 3.14
 """
 
 import sys

@@ -17,7 +17,7 @@ def read_proc(pid: int, name: str) -> str:
     """Return the text of /proc/PID/`name`, or "" if there is no such process."""
     try:
         return Path(f"/proc/{pid}/{name}").read_text(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):  # It exited before the open or before the read.
+    except FileNotFoundError, ProcessLookupError:  # It exited before the open or before the read.
         return ""
 
 

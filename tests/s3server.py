@@ -246,7 +246,7 @@ class S3Server:
                 for _ in range(2):  # The master reports its warm-up only once it has a volume.
                     self._assign()
                 client.put_object(Bucket="ready", Key="ready", Body=b"yes")
-            except (BotoCoreError, ClientError, OSError):
+            except BotoCoreError, ClientError, OSError:
                 time.sleep(0.05)
             else:
                 return True

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-Value = TypeVar("Value")
 
 # The timeout is generous, because other tests may be starting twenty workers on the same two cores.
 PATIENCE = 120.0
@@ -14,7 +11,7 @@ MIN_PAUSE = 0.05
 MAX_PAUSE = MIN_PAUSE  # Benchmarks time some of their waits. tests/conftest.py raises this for the tests.
 
 
-def until(condition: Callable[[], Value | None], what: str, *, seconds: float = PATIENCE) -> Value:
+def until[Value](condition: Callable[[], Value | None], what: str, *, seconds: float = PATIENCE) -> Value:
     """Poll `condition` and return its first truthy value.
 
     Raise `AssertionError`, mentioning `what`, after `seconds`. Shorten the timeout only if something else

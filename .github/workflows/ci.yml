@@ -28,7 +28,7 @@ jobs:
     # They inspect other accounts' processes (SYS_PTRACE), and mount small disks (SYS_ADMIN), which Docker's
     # AppArmor profile also forbids.
     container:
-      image: debian:bookworm
+      image: python:3.14-slim-bookworm
       options: --init --shm-size 2g --cap-add SYS_PTRACE --cap-add SYS_ADMIN --security-opt apparmor=unconfined
     steps:
       - name: Install Git

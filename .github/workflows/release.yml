@@ -27,6 +27,9 @@ jobs:
           grep -Fx "__version__ = \"$version\"" pgbr/__init__.py
           grep -Fx "version: $version" deploy/helm/pgbr/Chart.yaml
           grep -Fx "appVersion: \"$version\"" deploy/helm/pgbr/Chart.yaml
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Build the wheel
         run: python3 -m pip wheel --no-deps --wheel-dir dist .
       - name: Build the chart

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 360
     # As in ci.yml, but privileged: the tests of the image and the chart create namespaces and mounts.
     container:
-      image: debian:bookworm
+      image: python:3.14-slim-bookworm
       options: --init --shm-size 2g --privileged
     steps:
       - name: Install Git

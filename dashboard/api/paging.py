@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from django.core import signing
 from django.db.models import Model, Q, QuerySet
@@ -14,9 +14,6 @@ from jobs.errors import InvalidValue
 
 DEFAULT_LIMIT, MAX_LIMIT = 50, 200
 
-Item = TypeVar("Item")
-Row = TypeVar("Row", bound=Model)
-
 
 class PageQuery(Schema):
     """The query parameters of a list. Declare `query: Query[PageQuery]`, or a subclass with filters."""
@@ -25,12 +22,12 @@ class PageQuery(Schema):
     cursor: str = Field("", description="The `next` value of the previous page.")
 
 
-class Page(BaseModel, Generic[Item]):
+class Page[Item](BaseModel):
     items: list[Item]
     next: str | None = Field(description="The `cursor` of the next page, or null on the last one.")
 
 
-def paginate(
+def paginate[Row: Model](
     rows: QuerySet[Row], query: PageQuery, render: Callable[[Row], Any], order: Sequence[str] = ("name", "id")
 ) -> dict[str, Any]:
     """Return one page of `rows`. `order` names columns that are never NULL and together are unique."""
@@ -47,7 +44,7 @@ def paginate(
     return page_of(found, query, scope, render, lambda row: [getattr(row, name) for name in columns])
 
 
-def page_of(
+def page_of[Item](
     found: Sequence[Item],
     query: PageQuery,
     scope: str,

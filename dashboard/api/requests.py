@@ -97,7 +97,7 @@ def _parse(body: bytes) -> dict[str, Any]:
     except json.JSONDecodeError as error:
         message = f"The body is not valid JSON: {error.msg} (line {error.lineno}, column {error.colno})."
         raise ApiError(400, "invalid_json", message) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ApiError(
             400, "invalid_json", "The body has an invalid number or is nested too deeply."
         ) from None

@@ -225,7 +225,7 @@ def _read_if_possible(entry: Entry, row: Any) -> dict[str, Any]:
     """Return an object's settings, or none if its secrets cannot be decrypted. The file may replace them."""
     try:
         return entry.resource.read(row)
-    except (Conflict, CannotDecrypt):
+    except Conflict, CannotDecrypt:
         return {}
 
 

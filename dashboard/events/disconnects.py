@@ -81,7 +81,7 @@ class DisconnectWatcher:
         self._unregister(fd)
         try:
             self._selector.register(fd, selectors.EVENT_READ, (sock, callback))
-        except (ValueError, OSError):  # The socket is already closed.
+        except ValueError, OSError:  # The socket is already closed.
             _call_if_alive(callback)
 
     def _unregister(self, fd: int) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -23,9 +23,6 @@ from jobs.notifications.problems import Alert
 from jobs.worker.registry import has_recent_heartbeat
 
 REQUIRED_OPERATIONS = ("put", "get")  # Credentials may deliberately lack the others.
-
-Row = TypeVar("Row", bound=Model)
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -96,10 +93,10 @@ class Scope:
         self.is_superuser = viewer is None or viewer.is_superuser
         self._loaded: dict[object, object] = {}
 
-    def visible(self, rows: QuerySet[Row]) -> QuerySet[Row]:
+    def visible[Row: Model](self, rows: QuerySet[Row]) -> QuerySet[Row]:
         return visible_or_all(self.viewer, rows)
 
-    def load(self, query: Callable[[Scope], Result]) -> Result:
+    def load[Result](self, query: Callable[[Scope], Result]) -> Result:
         """Return the result of `query`, which runs only the first time."""
         if query not in self._loaded:
             self._loaded[query] = query(self)

@@ -141,7 +141,7 @@ def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:
         connection.close_if_unusable_or_obsolete()
         view = listing.find_job(user, job_id)
         return view, view.status != "pending" or live_workers(view.queue).exists()
-    except (OperationalError, InterfaceError):
+    except OperationalError, InterfaceError:
         connection.close()
         return None, True
 

@@ -39,7 +39,7 @@ def read_secret(path: str | None, flag: str, label: str) -> str:
     if path in (None, STDIN) and sys.stdin.isatty():
         try:
             secret = getpass(f"Enter the {label} (not shown): ").strip()
-        except (EOFError, UnicodeError):
+        except EOFError, UnicodeError:
             secret = ""  # nosec B105
         if not secret:
             raise Refused(f"No {label} was entered. Nothing was changed.")

@@ -15,7 +15,7 @@ from dashboard.management.arguments import add_options, given_options, read_keys
 from dashboard.management.base import add_yes_option, format_details
 from dashboard.management.results import format_result
 from jobs.history.listing import JobView
-from jobs.requests.approval import NotConfirmed, Order, check_order
+from jobs.requests.approval import AnyOrder, NotConfirmed, check_order
 from jobs.requests.build import Choices, read_choices
 from pgbr.crypto.age import parse_private_keys
 from pgbr.postgres.options import Field
@@ -65,7 +65,7 @@ class TargetCommand(AcceptingCommand):
         given = given_options(RESTORE_FIELDS, options)
         return read_choices(options["as_name"], options["mode"], given, preset=options["preset"], keys=keys)
 
-    def submit(self, order: Order, user: User, options: Mapping[str, Any]) -> tuple[UUID, str]:
+    def submit(self, order: AnyOrder, user: User, options: Mapping[str, Any]) -> tuple[UUID, str]:
         """Check and enqueue the order. Return the job's id and a phrase such as "into shop (new) queued: ID".
 
         Ask for confirmation if the mode can destroy data. With --check, print the findings and exit.

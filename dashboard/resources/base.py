@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from difflib import get_close_matches
 from functools import cache
-from typing import Annotated, Any, Generic, Literal, TypeVar, cast
+from typing import Annotated, Any, Literal, cast
 
 from django.contrib.auth.models import User
 from django.db import IntegrityError, models
@@ -19,9 +19,6 @@ from jobs.errors import Conflict, InvalidValue, NotFound
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.util.declared import Setting
 from pgbr.util.text import UNSTORABLE
-
-Row = TypeVar("Row", bound=models.Model)
-Model = TypeVar("Model", bound=BaseModel)
 
 SETTING_NAME = re.compile(r"[\w-]{1,40}", re.ASCII)  # Any other unknown key may be a misplaced secret.
 MAX_DEPTH = 8
@@ -82,7 +79,7 @@ def _properties(model: type[BaseModel]) -> Any:
     return model.model_json_schema()["properties"]
 
 
-class Resource(ABC, Generic[Row]):
+class Resource[Row: models.Model](ABC):
     """One kind of configurable object.
 
     Changes check the user's role, validate like the dashboard and are recorded in Activity. They use no
@@ -137,7 +134,7 @@ class Resource(ABC, Generic[Row]):
         return False
 
 
-def parse_settings(model: type[Model], values: Mapping[str, Any]) -> Model:
+def parse_settings[Model: BaseModel](model: type[Model], values: Mapping[str, Any]) -> Model:
     """Check the names, types and ranges of settings. Raise `InvalidValue`, which never quotes a value."""
     _require_storable(values, ())
     try:
@@ -190,7 +187,7 @@ def secrets_must_decrypt() -> Iterator[None]:
         raise Conflict(str(error)) from None
 
 
-def current_row(rows: models.QuerySet[Row], row: Any) -> Row:
+def current_row[Row: models.Model](rows: models.QuerySet[Row], row: Any) -> Row:
     """Return a database or storage as `rows` has it now. Raise `NotFound` if it is not among them."""
     found = rows.filter(pk=row.pk).first()
     if found is None:

@@ -180,7 +180,7 @@ def _owner_of_subject(request: HttpRequest) -> int | None:
             column = "owner_id" if hasattr(model, "owner_id") else "user_id"
             try:
                 rows = model._base_manager.filter(pk=value) if hasattr(model, column) else None
-            except (ValidationError, ValueError):
+            except ValidationError, ValueError:
                 return None
             if rows is not None and (found := rows.values_list(column, flat=True).first()):
                 return int(found)
@@ -191,6 +191,6 @@ def _admin_models(url_name: str) -> tuple[Any, ...]:
     """Return the models to search for an admin URL name such as "jobs_backupjob_change"."""
     try:
         model = apps.get_model(".".join(url_name.split("_")[:2]))
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return ()
     return (model, *(each for each in JOB_MODELS if each is not model)) if model in JOB_MODELS else (model,)

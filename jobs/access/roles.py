@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from copy import copy
 from enum import IntEnum
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 from uuid import UUID
 
 from django.contrib.auth.models import Group, User
@@ -22,8 +22,6 @@ from jobs.kinds import UNRESTRICTED
 from jobs.models.api import ApiToken, TokenRole
 from jobs.models.base import Queue
 from jobs.models.team import ACCOUNT_PREFIX, Membership, Team
-
-Row = TypeVar("Row", bound=models.Model)
 
 
 class Role(IntEnum):
@@ -272,7 +270,7 @@ def _role_from_groups(user: User) -> Role:
     return min((Role[name.upper()] for name in found), default=Role.ADMIN)
 
 
-def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
+def visible_to[Row: models.Model](user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
     """Filter `rows` to those the user may access: their own, or all of them for a superuser.
 
     A token's limits narrow this further, and hide all rows of a model that has no rule here.
@@ -302,6 +300,8 @@ def _queued_for(database_ids: list[UUID]) -> Q:
     return (migration & both_sides) | (~migration & Q(payload__database_id__in=ids))
 
 
-def visible_or_all(viewer: User | None, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
+def visible_or_all[Row: models.Model](
+    viewer: User | None, rows: models.QuerySet[Row]
+) -> models.QuerySet[Row]:
     """Return the rows that `viewer` may see. None stands for pgbr itself, as in `doctor` and the metrics."""
     return rows if viewer is None else visible_to(viewer, rows)

@@ -106,7 +106,7 @@ def may_manage(user: User, team: Team) -> bool:
     """Return whether the user may rename the team and change its members."""
     try:
         require_admin(user, team)
-    except (Forbidden, NotFound):
+    except Forbidden, NotFound:
         return False
     return True
 

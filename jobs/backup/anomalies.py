@@ -271,7 +271,7 @@ def _earlier_backups(database: Database, flags: Mapping[str, Any]) -> Any:
 def _parse_listing(value: Any) -> Listing | None:
     try:
         return parse_listing(value)
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         return None
 
 

@@ -263,7 +263,7 @@ class Fingerprinter:
         self._dumped.wait()
         try:
             after = fingerprint.read_sequences(session, sequences)
-        except (QueryFailed, psycopg.Error):
+        except QueryFailed, psycopg.Error:
             after = {}
         return replace(found.with_sequence_ranges(before, after), own_snapshot=not snapshot)
 

@@ -91,5 +91,5 @@ def _free_connections(connection: SourceConnection, control: JobControl) -> int:
     try:
         with connection.borrow(QUERY_SECONDS, control) as session:
             return count_free_connections(session)
-    except (PgToolsError, psycopg.Error):
+    except PgToolsError, psycopg.Error:
         return 0

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from jobs.access.secrets import decrypt
 from jobs.catalog import copies
@@ -41,8 +41,6 @@ from pgbr.storage.base import (
     never_stop,
 )
 from pgbr.storage.object_names import globals_key
-
-Result = TypeVar("Result")
 
 log = logging.getLogger(__name__)
 
@@ -205,7 +203,7 @@ class BackupFile:
         try:
             settings = self._decrypt_json(self.manifest[SETTINGS_KEY])
             return database | {name: settings[name] for name in SETTINGS}
-        except (ValueError, TypeError, KeyError, RecursionError):
+        except ValueError, TypeError, KeyError, RecursionError:
             raise BackupFileCorrupt(
                 f"{self.location}: the settings in its manifest are corrupt. Restore from another backup."
             ) from None
@@ -216,7 +214,7 @@ class BackupFile:
         if isinstance(recorded, str):
             try:
                 recorded = self._decrypt_json(recorded)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 message = f"{self.location}: its manifest is corrupt. Restore from another backup."
                 raise BackupFileCorrupt(message) from None
         return parse_outside_objects(recorded)
@@ -340,7 +338,7 @@ def copy_backup_file(
     )
 
 
-def first_readable_copy(
+def first_readable_copy[Result](
     found: Sequence[BackupFile], use: Callable[[BackupFile], Result], *, stop: StopCheck = never_stop
 ) -> tuple[int, Result]:
     """Call `use` on each stored copy of a dump until one succeeds, and return its index and the result.

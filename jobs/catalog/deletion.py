@@ -370,7 +370,7 @@ def _find_intact(copy: BackupCopy) -> ObjectInfo | None:
         return None
     try:
         found = store_for(copy.storage, retry_seconds=0).including_hidden().stat(copy.storage_key)
-    except (StoreError, CannotDecrypt):
+    except StoreError, CannotDecrypt:
         return None
     return found if found.size == copy.size else None
 

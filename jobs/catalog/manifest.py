@@ -62,6 +62,6 @@ def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
         chunks = store.read(manifest_key(key), 0, MAX_MANIFEST_BYTES + 1)
         data = b"".join(limit_chunks(MAX_MANIFEST_BYTES, chunks))
         content = json.loads(data) if len(data) <= MAX_MANIFEST_BYTES else None
-    except (ObjectMissing, ValueError, RecursionError):
+    except ObjectMissing, ValueError, RecursionError:
         return None
     return content if isinstance(content, dict) else None

@@ -151,7 +151,7 @@ def _database_hosts(sealed_url: str, ssh: str) -> frozenset[str]:
     try:
         hosts = _decrypt_hosts(sealed_url)
         return frozenset(parse_address(ssh).host if ssh and _is_local_host(host) else host for host in hosts)
-    except (CannotDecrypt, PgToolsError, InvalidSshSetting):
+    except CannotDecrypt, PgToolsError, InvalidSshSetting:
         return frozenset()
 
 

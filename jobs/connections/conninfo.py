@@ -73,7 +73,7 @@ def usable_conninfo(database: Database | None) -> Conninfo | None:
     """Return the result of `conninfo_for`, or None if there is no database or its settings are unusable."""
     try:
         return conninfo_for(database) if database else None
-    except (CannotDecrypt, InvalidConninfo):
+    except CannotDecrypt, InvalidConninfo:
         return None
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 from urllib.parse import quote, urlencode
 from uuid import UUID
 
@@ -31,7 +31,6 @@ from pgbr.postgres.introspect.server import ServerFacts
 PLACEHOLDER_URL = "pgbr://own"  # A placeholder for the database's URL.
 REGISTRATION_ID = UUID("70676272-0000-4000-8000-000000000000")  # The id of its only registration.
 
-Result = TypeVar("Result")
 
 LOCK_SQL = "SELECT pg_catalog.pg_advisory_lock(%s)"
 UNLOCK_SQL = "SELECT pg_catalog.pg_advisory_unlock(%s)"
@@ -65,15 +64,15 @@ def _url_from_settings() -> str:
 class QueryRunner(Protocol):
     """A callable that runs a query function with a connection to the metadata database."""
 
-    def __call__(self, query: Callable[[], Result], /) -> Result: ...
+    def __call__[Result](self, query: Callable[[], Result], /) -> Result: ...
 
 
-def run_directly(query: Callable[[], Result], /) -> Result:
+def run_directly[Result](query: Callable[[], Result], /) -> Result:
     """Call a function that queries the metadata database, and leave the thread's connection open."""
     return query()
 
 
-def run_and_disconnect(query: Callable[[], Result], /) -> Result:
+def run_and_disconnect[Result](query: Callable[[], Result], /) -> Result:
     """Call a function that queries the metadata database, then close the thread's connection.
 
     This is for threads that must not keep one.

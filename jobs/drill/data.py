@@ -32,9 +32,7 @@ def compare_with_backup(stored: BackupFile, loader: ArchiveLoader, restored: Con
         return compare_data(session, partial(_read_script, stored, loader, restored), check)
 
 
-def _read_script(
-    stored: BackupFile, loader: ArchiveLoader, restored: Conninfo
-) -> Generator[bytes, None, None]:
+def _read_script(stored: BackupFile, loader: ArchiveLoader, restored: Conninfo) -> Generator[bytes]:
     """Yield SQL with the backup's data, from the staged file if there is one, or else from the storage."""
     path, control = loader.staged_path, loader.control
     flags = RestoreFlags(data_only=True)

@@ -161,7 +161,7 @@ def _create(session: Session, name: str, schema: str) -> bool:
             if schema != "pg_catalog":
                 session.execute(sql.SQL("CREATE SCHEMA IF NOT EXISTS {schema}").format(**names))
             session.execute(sql.SQL("CREATE EXTENSION {name} SCHEMA {schema}").format(**names))
-    except (psycopg.Error, UnicodeError):
+    except psycopg.Error, UnicodeError:
         if session.closed:
             raise
         return False

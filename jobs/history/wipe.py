@@ -135,7 +135,7 @@ def delete_wiped_storages() -> int:
     for storage in Storage.objects.filter(~_has_objects(), wiped_at__isnull=False):
         try:
             row_count, _by_model = storage.delete()
-        except (ProtectedError, IntegrityError):  # A row still refers to it, or has just started to.
+        except ProtectedError, IntegrityError:  # A row still refers to it, or has just started to.
             continue
         if row_count:
             deleted += 1

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from django.db import DEFAULT_DB_ALIAS, connection, connections
@@ -23,8 +23,6 @@ from jobs.metadata.locks import LOCK_NOT_AVAILABLE, lock_timeout
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.settings import pinned_settings
 from pgbr.util.backoff import backoff_delay
-
-Result = TypeVar("Result")
 
 READ_ONLY, IDLE_IN_TRANSACTION_TIMEOUT = "25006", "25P03"
 NOT_MIGRATED = ("42P01", "42703")  # undefined_table, undefined_column
@@ -183,7 +181,7 @@ spare_connection = _spare.take
 close_spare_connection = _spare.close
 
 
-def retry_on_outage(write: Callable[[], Result], pause: Callable[[float], bool]) -> Result:
+def retry_on_outage[Result](write: Callable[[], Result], pause: Callable[[float], bool]) -> Result:
     """Call `write` on the shared connection and return its result, retrying during outages.
 
     Between attempts, `pause(seconds)` waits and returns whether to give up because the process is stopping.

@@ -14,16 +14,13 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.db.models.functions import Now
 
 from pgbr.util import shutdown
-
-Row = TypeVar("Row", bound=Model)
-Work = TypeVar("Work")
 
 
 @dataclass(frozen=True)
@@ -38,7 +35,7 @@ class Lease:
     duration: timedelta
     interval: timedelta = timedelta(0)
 
-    def take_next(self, due: QuerySet[Row], *, no_key: bool = False, **values: Any) -> Row | None:
+    def take_next[Row: Model](self, due: QuerySet[Row], *, no_key: bool = False, **values: Any) -> Row | None:
         """Lease the first unlocked row of `due` and set `values` on it. Return None if there is none.
 
         The row is returned as it was before the update. `no_key` selects FOR NO KEY UPDATE as the row lock.
@@ -70,7 +67,7 @@ class Unfinished(int):
     """The count that an upkeep task returns in order to continue once the other tasks have had a turn."""
 
 
-def take_until_round_ends(take: Callable[[], Work | None], seconds: float) -> Iterator[Work]:
+def take_until_round_ends[Work](take: Callable[[], Work | None], seconds: float) -> Iterator[Work]:
     """Yield work items from `take` until there are none, `seconds` have passed or shutdown begins.
 
     `take` leases the next item, or returns None. The limits are checked before each call, so nothing is

@@ -11,13 +11,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import TypeVar
 from uuid import UUID
 
 from jobs.metadata.sql import DELETE_BATCH_SIZE, execute, sanitize_text
 from pgbr.util.backoff import backoff_delay
-
-M = TypeVar("M")
 
 KEEP_DAYS = 30
 SKIPPED_SHUTDOWN = "Not sent, because the worker was shutting down."
@@ -83,7 +80,7 @@ class Outbox:
         return execute(PURGE.format(table=self.table), {"days": KEEP_DAYS, "batch": DELETE_BATCH_SIZE})
 
 
-def send_grouped(
+def send_grouped[M](
     messages: Iterable[M], send: Callable[[M], str | None], key: Callable[[M], UUID], threads: int, name: str
 ) -> dict[M, str | None]:
     """Call `send` for each message, and return its result for each: an error, or None if delivered.

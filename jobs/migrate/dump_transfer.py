@@ -222,7 +222,7 @@ class DumpPipe:
         with run_alongside(watch):
             try:
                 yield
-            except (PgToolsError, JobFailed, psycopg.Error):
+            except PgToolsError, JobFailed, psycopg.Error:
                 if child.returncode:
                     self.wait_for_exit(child)  # pg_dump failed first, so its error gives the cause.
                 raise

@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from jobs.migrate import binary_copy, parallel_plan
 from jobs.migrate.binary_copy import BinaryStream
@@ -47,7 +47,6 @@ from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.restore.progress import SECTION_SHARES
 from pgbr.util.text import pluralize
 
-Result = TypeVar("Result")
 METHOD = "pgbr: method: "  # starts the log of a job that has completed or failed
 PARALLEL = "parallel"
 STAGED = "staged on the worker's disk"
@@ -360,7 +359,9 @@ class Transfer:
         part.list_file, part.warnings, part.log_tail = list_file, whole.warnings, self.log_tail
         return part
 
-    def _supervise(self, shared: SharedSnapshot, tasks: Sequence[Callable[[], Result]]) -> list[Result]:
+    def _supervise[Result](
+        self, shared: SharedSnapshot, tasks: Sequence[Callable[[], Result]]
+    ) -> list[Result]:
         """Run each task in a thread while watching the source. The first failure stops all tools.
 
         If nearly all rows are copied in binary, the main stream is one too many, so the last task waits.

@@ -23,7 +23,7 @@ class Readable(json.JSONDecoder):
     def decode(self, text: str, *rest: Any) -> Any:
         try:
             return super().decode(text, *rest)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
 
 

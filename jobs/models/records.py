@@ -113,5 +113,5 @@ def _known_values(record: type[RecoveryRecord | RepairRecord], column: object) -
 def _time_or_none(text: object) -> datetime | None:
     try:
         return datetime.fromisoformat(str(text)).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

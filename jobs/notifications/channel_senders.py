@@ -52,7 +52,7 @@ def deliver(notification: Notification) -> None:
 
 def unavailable_reason(channel: str) -> str:
     """Return why this host cannot use `channel` and how to fix that, or "" if it can."""
-    if channel == Channel.EMAIL and not settings.EMAIL_HOST:
+    if channel == Channel.EMAIL and not settings.SMTP_SERVER.host:
         return NO_MAIL_SERVER
     if channel == Channel.APPRISE and find_spec("apprise") is None:
         return f"Apprise is not installed. Run `{_install_command()}` for the web server and the workers."

@@ -13,10 +13,12 @@ from django.core.mail import EmailMessage
 from django.core.mail.backends.smtp import EmailBackend
 from django.core.mail.utils import DNS_NAME
 
+from pgbr.env import SmtpServer
 from pgbr.util.http import Deadline, RequestFailed, RequestTimeout
 
 # Shorter than the outbox's lease, and than the gap allowed between problem checks, which share the thread.
 SESSION_SECONDS = 120.0
+REPLY_SECONDS = 30
 AUTH_ACCEPTED, AUTH_CONTINUE = 235, 334
 INSECURE_ADVICE = (
     "Enable STARTTLS on the server, and set SSL_CERT_FILE if a private CA signed its certificate. To send "
@@ -26,13 +28,14 @@ INSECURE_ADVICE = (
 
 def send_email(mail: EmailMessage) -> None:
     """Send an email. Raise `RequestFailed` with the server's error, or `RequestTimeout`."""
-    host = settings.EMAIL_HOST
+    server = settings.SMTP_SERVER
+    host = server.host
     with Deadline(SESSION_SECONDS) as deadline:
         try:
-            with closing(_Session(deadline)) as session:
+            with closing(_Session(server, deadline)) as session:
                 session.secure()
                 session.authenticate()
-                backend = EmailBackend()
+                backend = EmailBackend(alias="pgbr", host=host)
                 backend.connection = session
                 backend.send_messages([mail])
                 with suppress(OSError):  # The server has already accepted the message.
@@ -40,38 +43,35 @@ def send_email(mail: EmailMessage) -> None:
         except (OSError, ValueError) as error:  # smtplib's exceptions are subclasses of OSError.
             # smtplib reports a timeout as a lost connection.
             if deadline.expired or any(isinstance(one, TimeoutError) for one in (error, error.__context__)):
-                seconds = SESSION_SECONDS if deadline.expired else settings.EMAIL_TIMEOUT
+                seconds = SESSION_SECONDS if deadline.expired else REPLY_SECONDS
                 raise RequestTimeout(f"{host} did not respond within {seconds:.0f} s.") from error
             raise RequestFailed(f"{host} did not accept the email: {_error_text(error)}") from error
-
-
-def has_password() -> bool:
-    return bool(settings.EMAIL_HOST_USER and settings.EMAIL_HOST_PASSWORD)
 
 
 class _Session(smtplib.SMTP):
     """A connection to the configured server, which is shut down at `deadline`."""
 
-    def __init__(self, deadline: Deadline) -> None:
+    def __init__(self, server: SmtpServer, deadline: Deadline) -> None:
+        self._server = server
         self._deadline = deadline
-        super().__init__(settings.EMAIL_HOST, settings.EMAIL_PORT, str(DNS_NAME), settings.EMAIL_TIMEOUT)
+        super().__init__(server.host, server.port, str(DNS_NAME), REPLY_SECONDS)
 
     def _get_socket(self, host: str, port: int, timeout: float) -> socket.socket:
         sock = socket.create_connection((host, port), timeout)
         self._deadline.watch(sock)
         sock.settimeout(timeout)
-        if settings.EMAIL_USE_SSL:
+        if self._server.use_ssl:
             return ssl.create_default_context().wrap_socket(sock, server_hostname=host)
         return sock
 
     def secure(self) -> None:
         """Use STARTTLS if the scheme or a password requires it. With smtp+insecure://, it is optional."""
         self.ehlo_or_helo_if_needed()
-        if settings.EMAIL_USE_TLS:
+        if self._server.use_starttls:
             self.starttls(context=ssl.create_default_context())
-        elif settings.EMAIL_USE_SSL or not has_password():
+        elif self._server.use_ssl or not self._server.has_password:
             return
-        elif not settings.EMAIL_INSECURE:
+        elif not self._server.is_insecure:
             self._protect_password(ssl.create_default_context(), INSECURE_ADVICE)
         elif self.has_extn("starttls"):
             self._protect_password(_opportunistic_context(), "Repair or disable STARTTLS on the server.")
@@ -84,7 +84,7 @@ class _Session(smtplib.SMTP):
             raise OSError(f"STARTTLS failed, so the password was not sent ({reason}). {advice}") from error
 
     def authenticate(self) -> None:
-        user, password = settings.EMAIL_HOST_USER, settings.EMAIL_HOST_PASSWORD
+        user, password = self._server.user, self._server.password
         if not (user and password):
             return
         if (user + password).isascii():

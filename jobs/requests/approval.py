@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -25,7 +24,6 @@ from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 from pgbr.util.text import format_bytes, pluralize
 
 AnyOrder = RestoreOrder | MigrationOrder | RecoveryOrder | RepairOrder
-Order = TypeVar("Order", bound=AnyOrder)
 
 
 class Blocked(Conflict):
@@ -37,7 +35,7 @@ class NotConfirmed(ServiceError):
 
 
 @dataclass(frozen=True)
-class Checked(Generic[Order]):
+class Checked[Order: AnyOrder]:
     """An order that has been through the pre-flight check. Its mode is "" only if no default is safe."""
 
     order: Order
@@ -95,7 +93,7 @@ class Checked(Generic[Order]):
         return enqueue_recovery(order, by=self.by)
 
 
-def check_order(order: Order, *, by: User) -> Checked[Order]:
+def check_order[Order: AnyOrder](order: Order, *, by: User) -> Checked[Order]:
     """Run the pre-flight check, which can take a minute, and set the default mode if the order has none."""
     result = _run_check(order, by)
     mode = order.mode or result.suggested_mode

@@ -333,7 +333,7 @@ class ArchiveLoader:
                 self._kill_on_abort(lambda: sessions.cancel_statement(session)),
             ):
                 return diagnose(session, toc, errors.entry, errors.facts, self.flags)
-        except (PgToolsError, psycopg.Error):
+        except PgToolsError, psycopg.Error:
             return None
 
     def _collect_errors(self) -> None:

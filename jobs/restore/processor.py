@@ -275,7 +275,7 @@ def _find_readable(found: list[BackupFile], control: JobControl) -> RestoreSourc
     def read_contents(stored: BackupFile) -> Contents:
         try:
             return stored.contents(stop=control.stopped)
-        except (BackupFileCorrupt, PgToolsError):
+        except BackupFileCorrupt, PgToolsError:
             if stored.copy is not None:
                 suspects.append(stored.copy.id)
             raise

@@ -25,7 +25,7 @@ from pgbr.storage.base import StoreError
 # A user may be waiting. Only a job that creates roles reads a script to its end in any case.
 SCAN_SECONDS = 3.0
 
-ScriptReader = Callable[[], Generator[bytes, None, None]]
+ScriptReader = Callable[[], Generator[bytes]]
 
 
 @dataclass
@@ -52,7 +52,7 @@ class SourceRoles:
                 try:
                     with closing(self.script()) as chunks:
                         script_roles(_until(deadline, chunks), self.flags, self.in_script)
-                except (PgToolsError, StoreError, TimeoutError):  # The restore itself reports a corrupt file.
+                except PgToolsError, StoreError, TimeoutError:  # The restore itself reports a corrupt file.
                     cancellation.check_cancelled()
                     self.complete = False
         return self.in_script
@@ -91,7 +91,7 @@ def _read_cluster_globals(stored: BackupFile, contents: Contents) -> bytes:
         return read_globals(chunks, MAX_GLOBALS_BYTES)
 
 
-def _read_dump(stored: BackupFile, contents: Contents) -> Generator[bytes, None, None]:
+def _read_dump(stored: BackupFile, contents: Contents) -> Generator[bytes]:
     """Yield a normalized dump. Until this is closed, the limits for uploads apply only if it is one."""
     raw = stored.read()
     try:

@@ -87,7 +87,7 @@ class RowTest:
         """Return whether each row meets all conditions. A missing row, as before an insert, meets none."""
         answers: list[bool | None] = [True] * len(rows)
         for test in self._tests:
-            answers = list(map(both, answers, test.run(rows)))
+            answers = list(map(both, answers, test.run(rows), strict=True))
         return answers
 
 

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import Enum
-from typing import TypeVar
 
 from django.db.utils import Error
 
@@ -16,7 +15,6 @@ from jobs.runtime.risk_log import RiskLog
 from pgbr.postgres.client.errors import ToolFailed
 from pgbr.util.threads import in_background
 
-Result = TypeVar("Result")
 SHUTDOWN_WAIT_SECONDS = 2.0  # How much later than its tools a worker may receive the shutdown signal.
 
 
@@ -107,7 +105,7 @@ class JobControl:
         """Sleep for `seconds` or until a stop is requested, and return whether one was."""
         return self._stopped.wait(seconds)
 
-    def retry_on_outage(self, write: Callable[[], Result]) -> Result:
+    def retry_on_outage[Result](self, write: Callable[[], Result]) -> Result:
         """Call `write` and return its result, retrying while the metadata database is unreachable.
 
         The call uses the worker's shared connection. After a stop request, raise `Stopped` instead of the
@@ -119,7 +117,7 @@ class JobControl:
             self.check()
             raise
 
-    def run_interruptibly(self, work: Callable[[], Result]) -> Result:
+    def run_interruptibly[Result](self, work: Callable[[], Result]) -> Result:
         """Run `work` in another thread and return its result, or raise `Stopped` on a stop request.
 
         Use this for calls that cannot be interrupted, such as connecting to an unresponsive host. After a

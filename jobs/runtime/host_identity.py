@@ -33,7 +33,7 @@ def is_in_home(home: str, directory: str) -> bool:
     name_file = Path(directory).parent / settings.HOME_NAME_FILE.name
     try:
         return name_file.read_text(encoding="utf-8").strip() == home
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return False
 
 

@@ -131,7 +131,7 @@ class LockWatcher:
             with state.saving, shared_connection():
                 finish.save_progress(self._job, progress=state.as_json())
             self._saved = wait
-        except (ClaimLost, AlreadyEnded):
+        except ClaimLost, AlreadyEnded:
             self.done.set()
         except Error as error:
             log.debug("lock wait not saved: %s", error, extra=self._job.log_fields)

@@ -12,7 +12,7 @@ def parse_uuid(payload: dict[str, Any], key: str) -> UUID:
     """Return payload[key] as a UUID. Raise `JobFailed` if it is missing or invalid."""
     try:
         return UUID(str(payload[key]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise JobFailed(f"The job's payload has no valid {key}.") from None
 
 

@@ -72,7 +72,7 @@ def _report(job: Job, control: JobControl, work: ProgressSource, done: threading
                     with shared_connection():
                         finish.save_progress(job, **changed)
             written = current
-        except (ClaimLost, AlreadyEnded):
+        except ClaimLost, AlreadyEnded:
             control.stop(Stop.LOST)
         except Error as error:
             log.debug("progress not written: %s", error, extra=job.log_fields)

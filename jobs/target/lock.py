@@ -208,7 +208,7 @@ class TargetLock:
                 self.session = self.inside = None
                 _acquire(self, self.control)
                 self.lost = False
-            except (HandBack, JobFailed, PgToolsError, Stopped):
+            except HandBack, JobFailed, PgToolsError, Stopped:
                 self._close_sessions()
                 self.session, self.inside = previous
 

@@ -120,7 +120,7 @@ def remove_exited() -> int:
 def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
-    except (ProcessLookupError, PermissionError):  # A process of another user has reused the pid.
+    except ProcessLookupError, PermissionError:  # A process of another user has reused the pid.
         return False
     return True
 

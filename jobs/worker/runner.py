@@ -66,7 +66,7 @@ class JobRun:
         """Run the job, and return a function that writes its result, or None if already written."""
         try:
             self._work()
-        except (ClaimLost, VerdictUnknown):
+        except ClaimLost, VerdictUnknown:
             raise
         except Stopped as stopped:
             return self._handle_stop(stopped.why)

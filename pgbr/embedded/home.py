@@ -87,7 +87,7 @@ class Config:
         """Return the data directory's PostgreSQL major version, or None if it does not exist yet."""
         try:
             return int((self.data / "PG_VERSION").read_text().strip())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except PermissionError as error:
             raise ownership_error(self) from error
@@ -106,7 +106,7 @@ def read_connection(config: Config) -> Connection | None:
     """
     try:
         return Connection(**json.loads(config.connection_file.read_text(encoding="utf-8")))
-    except (FileNotFoundError, NotADirectoryError, ValueError, TypeError):
+    except FileNotFoundError, NotADirectoryError, ValueError, TypeError:
         return None
     except PermissionError as error:
         raise ownership_error(config) from error

@@ -146,7 +146,7 @@ def read_settings(session: Session, name: str) -> DatabaseSettings | None:
     rows = session.execute(SETTINGS_QUERY, [name]).fetchall()
     try:
         return _from_rows(rows) if rows else None
-    except (TypeError, ValueError, LookupError, AttributeError):
+    except TypeError, ValueError, LookupError, AttributeError:
         raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None
 
 

@@ -9,13 +9,10 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
 
 from pgbr.storage.base import CorruptTransfer, StopCheck, StoreError, StoreInterrupted
 from pgbr.util.backoff import backoff_delay
 from pgbr.util.threads import set_during
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +47,7 @@ class Retrier:
         self._lock = threading.Lock()
         self._outage_start: float | None = None
 
-    def run(self, attempt: Callable[[], T]) -> T:
+    def run[T](self, attempt: Callable[[], T]) -> T:
         """Call `attempt` until it succeeds, and return its result.
 
         Re-raise its error if that is permanent or the time budget is spent. Raise `StoreInterrupted` if a

@@ -30,5 +30,5 @@ def resolves_to_metadata(host: str) -> bool:
     """
     try:
         return any(is_metadata_address(str(entry[4][0])) for entry in socket.getaddrinfo(host, None))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False

@@ -8,13 +8,9 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
-
-T = TypeVar("T")
-Item = TypeVar("Item")
 
 
-def in_background(step: Callable[[], T], name: str | None = None) -> Future[T]:
+def in_background[T](step: Callable[[], T], name: str | None = None) -> Future[T]:
     """Run `step` in a daemon thread, and return the future of its result."""
     future: Future[T] = Future()
 
@@ -28,7 +24,7 @@ def in_background(step: Callable[[], T], name: str | None = None) -> Future[T]:
     return future
 
 
-def map_ahead(compute: Callable[[Item], T], items: Iterable[Item], threads: int) -> Iterator[T]:
+def map_ahead[Item, T](compute: Callable[[Item], T], items: Iterable[Item], threads: int) -> Iterator[T]:
     """Yield the results in order, computing only a few ahead. `compute` must not block."""
     with ThreadPoolExecutor(threads) as pool:
         pending: deque[Future[T]] = deque()
@@ -59,7 +55,7 @@ def run_alongside(
 
 
 @contextmanager
-def set_during(variable: ContextVar[T], value: T) -> Iterator[None]:
+def set_during[T](variable: ContextVar[T], value: T) -> Iterator[None]:
     """Set a context variable in this block and thread."""
     token = variable.set(value)
     try:

@@ -112,7 +112,7 @@ class Renewal:
             return digest.hexdigest() == file.sha256
         try:
             content = json.loads(b"".join(limit_chunks(MAX_MANIFEST_BYTES, chunks)))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         expected = file.entries()
         return bool(expected) and _contains(content, expected)

@@ -87,7 +87,7 @@ class _Pass:
             store = store_for(self._storage, retry_seconds=RETRY_SECONDS)
             assert isinstance(store, S3Store)  # noqa: S101
             configuration = store.locks.configuration()
-        except (StoreError, CannotDecrypt):
+        except StoreError, CannotDecrypt:
             self._has_object_lock = self._has_object_lock or None
             self._load_files(timedelta(0))
             raise

@@ -79,7 +79,7 @@ def _enqueue_if_due(schedule_id: UUID) -> bool:
     try:
         backup = BackupJob.objects.defer("log").get(id=schedule.newest)
         _enqueue(schedule, backup)
-    except (ServiceError, BackupJob.DoesNotExist):  # The backup is being deleted.
+    except ServiceError, BackupJob.DoesNotExist:  # The backup is being deleted.
         return False
     Schedule.objects.filter(id=schedule.id).update(refresh_after=backup.completed_at)
     return True

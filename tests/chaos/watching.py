@@ -112,7 +112,7 @@ class Watch:
                     while not self._done.wait(EACH):
                         look(session)
                         self.looks[url] += 1
-            except (psycopg.OperationalError, psycopg.InterfaceError):
+            except psycopg.OperationalError, psycopg.InterfaceError:
                 self._done.wait(AGAIN)
             except Exception as error:
                 self.seen_in_the_queue.add(f"a watch broke off: {error!r}")

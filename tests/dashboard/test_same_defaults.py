@@ -11,6 +11,7 @@ from jobs.catalog.storages import default_storage
 from jobs.models import Database, NotificationTarget, PitrServer, Storage
 from jobs.pitr.setup.options import PitrSettings
 from pgbr.crypto import age
+from pgbr.env import SmtpServer
 from schedules import nightly
 from schedules import services as schedule_services
 from schedules.models import Schedule
@@ -106,7 +107,7 @@ def test_schedule(superuser, call, apply, encryption, drill_days):
 
 @pytest.mark.parametrize("is_superuser", [True, False])
 def test_channel(superuser, user, call, apply, settings, monkeypatch, is_superuser):
-    settings.EMAIL_HOST = "127.0.0.1"
+    settings.SMTP_SERVER = SmtpServer("127.0.0.1")
     owner, address = superuser if is_superuser else user, "ops@example.com"
     monkeypatch.setenv("ADDRESS", address)
     page, account = reverse("admin:jobs_notificationtarget_add"), f"--user={owner.username}"

@@ -100,7 +100,7 @@ def test_image_has_no_default_cluster_or_private_key(image: Image) -> None:
 def test_image_backs_up_drills_and_recovers_offline_with_a_read_only_root(image: Image, volume: Path) -> None:
     with Container(image, volume, "one") as container:
         assert container.exec("id", "-u") == "10001\n"
-        assert container.exec("python", "--version").startswith("Python 3.13.")
+        assert container.exec("python", "--version").startswith("Python 3.14.")
         assert "Read-only file system" in container.attempt("touch", "/tmp/file").stderr
         assert not container.exec("cat", "/proc/net/route").splitlines()[1:]
         wait_for_dashboard(container)

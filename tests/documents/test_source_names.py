@@ -19,7 +19,7 @@ DOTTED = re.compile(rf"`({ROOTS}(?:\.\w+)+)`")
 def exists(name: str) -> bool:
     try:
         pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return True
 

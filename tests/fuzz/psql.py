@@ -53,7 +53,7 @@ class Judge:
                 self._fresh(), target_name=self.name, single_transaction=False, accept_errors=True,
                 on_progress=lambda _line, _words: None, stop=lambda: False,
             ).run([script], lambda: None)  # fmt: skip
-        except (ScriptError, ScriptFailed):
+        except ScriptError, ScriptFailed:
             return False
         known = _COPY_IN_A_ROW.search(script) or _EMPTY_AFTER_COPY.search(script)
         return not (known or any(map(_REFUSED_COPY.match, result.first)))

@@ -73,7 +73,7 @@ def test_the_dependencies_come_from_the_requirements_files(wheel):
 
 def test_the_sdist_builds_the_same_wheel(wheel, tmp_path):
     with tarfile.open(venvs.build("sdist", CHECKOUT, tmp_path)) as archive:
-        archive.extractall(tmp_path)  # noqa: S202  # nosec B202  Python 3.11.2 has no `filter`.
+        archive.extractall(tmp_path, filter="data")
     source = tmp_path / f"pgbr-{__version__}"
 
     assert contents(venvs.build("wheel", source, tmp_path / "dist")) == contents(wheel)

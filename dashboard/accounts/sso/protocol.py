@@ -248,7 +248,7 @@ def _decode(token: str, document: Claims, required: tuple[str, ...]) -> Claims:
                 leeway=CLOCK_SKEW_SECONDS,
                 options={"require": ["iss", "sub", "aud", *required]},
             )
-        except (jwt.InvalidSignatureError, jwt.InvalidKeyError, jwt.PyJWKError):
+        except jwt.InvalidSignatureError, jwt.InvalidKeyError, jwt.PyJWKError:
             continue
     raise jwt.InvalidSignatureError
 

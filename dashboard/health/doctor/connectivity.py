@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from django.conf import settings
 
@@ -61,9 +60,8 @@ FULL_CONSEQUENCE = "backups to this storage fail when it is full"
 
 MAX_PRIVILEGES_SHOWN = 5
 
-Result = TypeVar("Result")
 # A check of one storage or server. It avoids the metadata database and can run in any thread.
-PreparedCheck = Callable[[], Result]
+type PreparedCheck[Result] = Callable[[], Result]
 
 
 @dataclass(frozen=True)
@@ -111,7 +109,7 @@ def check_servers(tools: Sequence[Toolset]) -> Iterator[Finding]:
         yield from check_dumped_server(server)
 
 
-def _run_concurrently(checks: Sequence[PreparedCheck[Result]]) -> Iterator[Result]:
+def _run_concurrently[Result](checks: Sequence[PreparedCheck[Result]]) -> Iterator[Result]:
     with ThreadPoolExecutor(MAX_CONCURRENT_CHECKS) as pool:
         yield from pool.map(lambda check: check(), checks)
 

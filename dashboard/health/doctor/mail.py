@@ -7,18 +7,18 @@ from collections.abc import Iterator
 from django.conf import settings
 
 from dashboard.health.doctor.finding import warning
-from jobs.notifications.smtp import has_password
 from jobs.runtime.finding import Finding
 
 SUBJECT = "email"
 
 
 def check_email() -> Iterator[Finding]:
-    if settings.EMAIL_INSECURE and has_password():
+    server = settings.SMTP_SERVER
+    if server.is_insecure and server.has_password:
         yield warning(
             SUBJECT,
-            f"EMAIL_URL uses smtp+insecure:// with a password. The certificate of {settings.EMAIL_HOST} is "
+            f"EMAIL_URL uses smtp+insecure:// with a password. The certificate of {server.host} is "
             "not verified, and the password is sent in clear text if the server offers no STARTTLS.",
-            f"Change the scheme to smtp+tls:// and give the port as :{settings.EMAIL_PORT}. For a private "
+            f"Change the scheme to smtp+tls:// and give the port as :{server.port}. For a private "
             "CA, also set SSL_CERT_FILE. Then send a test message.",
         )

@@ -204,5 +204,5 @@ def _object_admin_url(user: User, event: ActivityEvent) -> str:
             return ""
         name = f"admin:{model._meta.app_label}_{model._meta.model_name}_change"
         return reverse(name, args=[event.object_id]) if rows.exists() else ""
-    except (ValueError, NoReverseMatch):
+    except ValueError, NoReverseMatch:
         return ""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar
 from uuid import UUID
 
 from django.contrib import admin, messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.contrib.admin.options import ActionLocation
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth.models import User
 from django.db import transaction
@@ -32,7 +33,6 @@ from jobs.models.base import Configurable
 from jobs.services import cancel_job, visible_to
 from pgbr.util.text import uuid_or_none
 
-Row = TypeVar("Row", bound=Model)
 TEST_FOLLOWS = "test_follows"  # A request attribute: the saved row is about to be tested.
 MAX_OWNER_CHOICES = 200  # The number of users offered in the owner filter.
 SEARCH_SCOPE_HELP = f"among the newest {MAX_SEARCHED_ROWS:,}"
@@ -42,9 +42,9 @@ ALLOWED_LOOKUPS = frozenset({"", "exact", "id__exact", "isnull", "gte", "gt", "l
 
 if TYPE_CHECKING:
 
-    class TypedAdmin(admin.ModelAdmin[Row]): ...
+    class TypedAdmin[Row: Model](admin.ModelAdmin[Row]): ...
 
-    class TypedModelForm(ModelForm[Row]): ...
+    class TypedModelForm[Row: Model](ModelForm[Row]): ...
 
 else:
 
@@ -72,12 +72,12 @@ def has_role(request: HttpRequest, needed: Role) -> bool:
     return can_access_admin(request) and roles.has_role(current_user(request), needed)
 
 
-def requested_row(request: HttpRequest, parameter: str, model: type[Row]) -> Row | None:
+def requested_row[Row: Model](request: HttpRequest, parameter: str, model: type[Row]) -> Row | None:
     """Return the row whose id is in a query parameter, or None if the user can see no such row."""
     return visible_row(request, model._default_manager.all(), request.GET.get(parameter, ""))
 
 
-def visible_row(request: HttpRequest, rows: QuerySet[Row], object_id: str) -> Row | None:
+def visible_row[Row: Model](request: HttpRequest, rows: QuerySet[Row], object_id: str) -> Row | None:
     """Return the row with this id, or None if the id is malformed or the user can see no such row."""
     if (pk := uuid_or_none(object_id)) is None:
         return None
@@ -123,7 +123,7 @@ class OwnerFilter(admin.RelatedFieldListFilter):
         return [(pk, owner_label(name)) for pk, name in found]
 
 
-class IdLookupAdmin(TypedAdmin[Row]):
+class IdLookupAdmin[Row: Model](TypedAdmin[Row]):
     """An admin that looks up objects by id only and treats a malformed id as not found."""
 
     paginator = CappedPaginator
@@ -151,7 +151,7 @@ class IdLookupAdmin(TypedAdmin[Row]):
         return super().render_change_form(request, context, *args, **kwargs)
 
 
-class OwnedAdmin(IdLookupAdmin[Row]):
+class OwnedAdmin[Row: Model](IdLookupAdmin[Row]):
     """An admin that hides other users' rows: lists omit them and their pages report a missing object."""
 
     list_per_page = 50
@@ -236,15 +236,23 @@ class OwnedAdmin(IdLookupAdmin[Row]):
     def has_delete_permission(self, request: HttpRequest, obj: Row | None = None) -> bool:
         return has_role(request, Role.ADMIN) and self.is_visible(request, obj)
 
-    def get_actions(self, request: HttpRequest) -> Any:
+    def get_actions(
+        self, request: HttpRequest, action_location: ActionLocation = ActionLocation.CHANGE_LIST
+    ) -> Any:
         """Return only the actions that the admin site allows for the user's role."""
         site: Any = self.admin_site
         model = f"{self.opts.app_label}_{self.opts.model_name}"
-        offered = super().get_actions(request)
+        offered = super().get_actions(request, action_location)
         return {name: each for name, each in offered.items() if site.may_act(request, model, name)}
 
-    def get_action_choices(self, request: HttpRequest, default_choices: Any = None) -> Any:
-        return super().get_action_choices(request, default_choices or [("", "Select an action")])
+    def get_action_choices(
+        self,
+        request: HttpRequest,
+        default_choices: Any = None,
+        action_location: ActionLocation = ActionLocation.CHANGE_LIST,
+    ) -> Any:
+        default_choices = default_choices or [("", "Select an action")]
+        return super().get_action_choices(request, default_choices, action_location)
 
     def action_checkbox(self, obj: Row) -> SafeString:
         """Render a list row's selection checkbox as Django does, but without two templates per row."""
@@ -297,7 +305,7 @@ class OwnedAdmin(IdLookupAdmin[Row]):
         return bool(self.owner_field) and current_user(request).is_superuser
 
 
-class EditableAdmin(OwnedAdmin[Row]):
+class EditableAdmin[Row: Model](OwnedAdmin[Row]):
     """An admin whose rows are edited with a model form that has `owner` and `request` attributes."""
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
@@ -355,7 +363,7 @@ class EditableAdmin(OwnedAdmin[Row]):
         return confirm_action(self, request, plan, destroy, back=self.detail_url(row))
 
 
-class ReadOnlyAdmin(OwnedAdmin[Row]):
+class ReadOnlyAdmin[Row: Model](OwnedAdmin[Row]):
     """An admin without add, change or delete permissions. Operations are offered as separate actions."""
 
     def has_add_permission(self, request: HttpRequest) -> bool:
@@ -368,7 +376,7 @@ class ReadOnlyAdmin(OwnedAdmin[Row]):
         return False
 
 
-class LongListAdmin(ReadOnlyAdmin[Row]):
+class LongListAdmin[Row: Model](ReadOnlyAdmin[Row]):
     """An admin for job lists, which can have hundreds of thousands of rows. Jobs can be cancelled.
 
     A search matches an id prefix in all rows, but matches text only in the newest rows.

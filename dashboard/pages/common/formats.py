@@ -105,7 +105,7 @@ def _localize_match(found: re.Match[str]) -> str:
     """
     try:
         minute = timezone.localtime(datetime.fromisoformat(found[1]).replace(tzinfo=UTC))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return found[0]
     return f"{minute:%Y-%m-%d %H:%M}{found[2] or ''} {minute:%Z}"
 

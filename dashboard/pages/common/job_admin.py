@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from django.contrib import admin, messages
@@ -33,7 +33,6 @@ from jobs.services import visible_to
 CANCEL_EVENTS = (TimelineEvent.CANCEL_REQUESTED, TimelineEvent.CANCELLED)
 # The start of a worker's cancellation message. The worker does not know who cancelled the job.
 CANCELLED_PREFIX = "Cancelled."
-Row = TypeVar("Row", bound=HistoryRow)
 
 
 @dataclass(frozen=True)
@@ -77,7 +76,7 @@ def lacks_worker(job: QueuedJob | None) -> bool:
     return job is not None and job.status == "pending" and not live_workers(job.queue).exists()
 
 
-class HistoryAdmin(LongListAdmin[Row]):
+class HistoryAdmin[Row: HistoryRow](LongListAdmin[Row]):
     """Base admin for the list and detail pages of backups, restores or migrations.
 
     A job has no history row until a worker starts it. Such jobs are read from the queue and shown above the

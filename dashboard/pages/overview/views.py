@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import date
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from uuid import UUID
 
 from django.contrib import messages
@@ -29,10 +29,8 @@ from jobs.services import visible_to
 from schedules import nightly, self_backup
 from schedules.models import Schedule
 
-View = TypeVar("View", bound=Callable[..., HttpResponseBase])
 
-
-def staff_read_only(view: View) -> View:
+def staff_read_only[View: Callable[..., HttpResponseBase]](view: View) -> View:
     """Decorate a view as read-only, uncached and for staff. Others are redirected to the login."""
     guarded: Any = staff_member_required(login_url="admin:login")(view)
     return cast(View, never_cache(require_safe(guarded)))

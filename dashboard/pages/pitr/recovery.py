@@ -217,7 +217,7 @@ def _requested_time(request: HttpRequest) -> datetime | None:
         if found is None or found.tzinfo is None:
             return None
         return found.astimezone(UTC) + timedelta(microseconds=-found.microsecond % 10**6)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

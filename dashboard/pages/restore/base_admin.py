@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 from django.contrib import admin, messages
@@ -39,8 +39,6 @@ from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. Other tables are not changed."
 DISCONNECT_NOTICE = "All connections to both databases are terminated. The swap takes a few seconds."
-
-TargetJob = TypeVar("TargetJob", bound=RestoreJob | MigrationJob)
 
 
 def describe_kept_rows(row: WritingRow) -> str:
@@ -81,7 +79,7 @@ def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> 
     return replace(plan, steps=steps, purpose="confirm")
 
 
-class TargetJobAdmin(HistoryAdmin[TargetJob]):
+class TargetJobAdmin[TargetJob: RestoreJob | MigrationJob](HistoryAdmin[TargetJob]):
     """Base admin for restores and migrations, with views to undo, redo and drop the replaced data."""
 
     selection_field: str  # The field of `DeletionSelection` that receives the rows of a bulk deletion.

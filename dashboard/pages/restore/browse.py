@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from django.http import HttpRequest, HttpResponseBase
 from django.utils import timezone
@@ -23,8 +23,6 @@ MAX_EXPANDED_TABLES = 50
 # The limit per page for tables, for schemas and for other objects, each. A search finds the remaining tables.
 MAX_SHOWN = 2000
 MAX_TOOLTIP_NAMES = 50  # The number of index, constraint and trigger names in a table's tooltip.
-
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True)
@@ -112,7 +110,7 @@ class LineBudget:
         self.left = MAX_SHOWN
         self.short = False
 
-    def take(self, found: Sequence[Item]) -> Sequence[Item]:
+    def take[Item](self, found: Sequence[Item]) -> Sequence[Item]:
         """Return the leading items that still fit on the page, and set `short` if any were left out."""
         taken = found[: self.left]
         self.left -= len(taken)

@@ -116,7 +116,7 @@ def format_restore_command(restore: WritingRow, flags: RestoreFlags, format: str
             jobs=1 if single or format not in PARALLEL_FORMATS else max(flags.jobs, 1),
             single_transaction=single,
         )
-    except (InvalidFlags, ValueError):
+    except InvalidFlags, ValueError:
         return ""
     # The job always passes a connection string. Only a name that libpq would parse as one needs that.
     name = restore.target_name

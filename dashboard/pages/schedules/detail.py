@@ -77,7 +77,7 @@ def upcoming_runs(schedule: Schedule) -> TimingPreview | None:
     try:
         runs = cron.upcoming(schedule.cron_expression, schedule.timezone, after, PREVIEW_RUNS - len(known))
         return TimingPreview(schedule.cron_expression, schedule.timezone, known + runs)
-    except (CronError, OverflowError):
+    except CronError, OverflowError:
         return None
 
 

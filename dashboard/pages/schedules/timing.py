@@ -155,7 +155,7 @@ def initial_from_expression(expression: str, zone: str) -> dict[str, Any]:
     try:
         values = _as_preset(expression)
         same = build_expression(values) == expression and set(values.get("weekdays", ())) <= WEEKDAYS.keys()
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         same = False
     return {"timezone": zone, **(values if same else {"preset": "custom", "cron": expression})}
 
@@ -202,6 +202,6 @@ def format_in_zone(moment: datetime, zone: str) -> str:
     """Format a time as "Tue 2026-12-01 02:30 CET", falling back to UTC if the zone is unknown."""
     try:
         local = moment.astimezone(get_zone(zone))
-    except (cron.CronError, OverflowError):
+    except cron.CronError, OverflowError:
         local = moment.astimezone(UTC)
     return f"{local:%a %Y-%m-%d %H:%M %Z}"

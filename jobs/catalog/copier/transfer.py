@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from django.db.models.functions import Coalesce, Now
@@ -33,8 +33,6 @@ from pgbr.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_ke
 
 # Limit retries of an unreachable storage: the copy is retried later anyway, and others are waiting.
 RETRY_SECONDS = 60.0
-
-Result = TypeVar("Result")
 
 
 class UnusableSource(Exception):
@@ -377,7 +375,7 @@ class Transfer:
     def _require_intact_source(self) -> None:
         self._from_any_source(lambda source: _drain(source.read(stop=self.lease.should_stop)))
 
-    def _from_any_source(self, act: Callable[[SourceCopy], Result]) -> Result:
+    def _from_any_source[Result](self, act: Callable[[SourceCopy], Result]) -> Result:
         """Call `act` on each existing copy of the backup until one is usable, and return its result.
 
         Raise `NoSource` if none is usable.

@@ -289,7 +289,7 @@ def _purge(upload: Upload) -> None:
     """
     try:
         _delete_object(upload)
-    except (StoreError, CannotDecrypt):
+    except StoreError, CannotDecrypt:
         with release_connection():
             LEASE.retry_later(Upload.objects.filter(id=upload.id), DELETE_RETRY_DELAY)
         raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -26,8 +26,6 @@ from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, Resto
 from jobs.models.queue import IN_QUEUE
 from jobs.models.unfinished import UNFINISHED, UNFINISHED_ROWS
 from jobs.queue.history import without_history
-
-Row = TypeVar("Row", bound=Model)
 
 NAME_COLUMNS = {
     EntryKind.BACKUP: ("database_name",),
@@ -149,11 +147,13 @@ def _visible_events(user: User) -> QuerySet[ActivityEvent]:
     return rows if user.is_superuser else rows.filter(owner_id=user.pk)
 
 
-def _filter_person(rows: QuerySet[Row], filters: FeedFilter) -> QuerySet[Row]:
+def _filter_person[Row: Model](rows: QuerySet[Row], filters: FeedFilter) -> QuerySet[Row]:
     return rows if filters.person is None else rows.filter(user_id=filters.person)
 
 
-def _filter_period(rows: QuerySet[Row], filters: FeedFilter, moment: str, until: datetime) -> QuerySet[Row]:
+def _filter_period[Row: Model](
+    rows: QuerySet[Row], filters: FeedFilter, moment: str, until: datetime
+) -> QuerySet[Row]:
     if filters.since is not None:
         rows = rows.filter(**{f"{moment}__gte": filters.since})
     end = until if filters.until is None else min(filters.until, until)

@@ -99,7 +99,7 @@ def parse_base_manifest(manifest: Mapping[str, Any], key: str, size: int) -> Bas
         raise InvalidManifest("its manifest does not describe a base backup")
     try:
         position = _parse_position(manifest)
-    except (ValueError, KeyError, OverflowError):
+    except ValueError, KeyError, OverflowError:
         raise InvalidManifest("its manifest has no valid WAL position") from None
     record = replace(record, flags={PHYSICAL: True}, manifest=dict(manifest))
     return BaseManifest(record, position, str(manifest.get("system_identifier")))

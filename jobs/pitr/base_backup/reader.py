@@ -48,7 +48,7 @@ class ArchiveReader:
         except MALFORMED as error:
             raise self._corrupt(error) from error
 
-    def read(self, members: list[Member]) -> Generator[tuple[Member, Callable[[int], bytes]], None, None]:
+    def read(self, members: list[Member]) -> Generator[tuple[Member, Callable[[int], bytes]]]:
         """Yield the members in the file's order, each with a function that reads its next bytes.
 
         Only the frames that hold them are downloaded. Each member must be read to its end.
@@ -75,7 +75,7 @@ class ArchiveReader:
             raise self._corrupt(ValueError("its index is invalid"))
         return range(first, last + 1) if member.size else range(0)
 
-    def _plain(self, numbers: list[int]) -> Generator[bytes, None, None]:
+    def _plain(self, numbers: list[int]) -> Generator[bytes]:
         try:
             yield from map_ahead(_decompress, self._download(numbers), THREADS)
         except MALFORMED as error:

@@ -15,7 +15,6 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import psycopg
 
@@ -35,8 +34,6 @@ from pgbr.postgres.wal import replication
 from pgbr.postgres.wal.incremental import Geometry
 from pgbr.util.text import format_limit
 from pgbr.util.threads import run_alongside
-
-Result = TypeVar("Result")
 
 POLL_SECONDS = 2.0
 QUERY_SECONDS = 60
@@ -304,7 +301,7 @@ class SourceSession:
                 "disable point-in-time recovery and enable it again. Otherwise, correct the connection."
             )
 
-    def _command(self, run: Callable[[Session], Result], seconds: float = QUERY_SECONDS) -> Result:
+    def _command[Result](self, run: Callable[[Session], Result], seconds: float = QUERY_SECONDS) -> Result:
         with self._lock, SessionDeadline(seconds) as deadline:
             deadline.watch(self._conn)
             return run(self._conn)

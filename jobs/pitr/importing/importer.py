@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from itertools import chain, islice
-from typing import Any, TypeVar
+from typing import Any
 
 from django.contrib.auth.models import User
 from django.db import transaction
@@ -70,8 +70,6 @@ from pgbr.storage.object_names import (
     split_pitr_key,
 )
 from pgbr.storage.s3.past import PastS3Store
-
-Parsed = TypeVar("Parsed")
 
 IN_PROGRESS = timedelta(minutes=1)  # An enabled server's newer files may be about to get their rows.
 
@@ -346,7 +344,7 @@ class _Importer:
         save_completed(server.storage, row, record)
         BaseBackup.objects.create(server=server, backup=row, **vars(manifest.position))
 
-    def _parse_all(
+    def _parse_all[Parsed](
         self, keys: list[str], parse: Callable[[Mapping[str, Any], str, int], Parsed]
     ) -> Iterator[list[Parsed]]:
         """Yield the parsed manifests of `keys` in batches, and record the files that are rejected."""
@@ -383,5 +381,5 @@ def _is_storable(content: Mapping[str, Any]) -> bool:
     """Return whether a jsonb column accepts the manifest, which rules out NaN, NUL and lone surrogates."""
     try:
         return b"\\u0000" not in json.dumps(content, allow_nan=False, ensure_ascii=False).encode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from jobs.catalog import copies
 from jobs.catalog.artifact import BackupFile, BackupFileCorrupt
@@ -28,11 +27,10 @@ from pgbr.postgres.dumpfiles.archive.tar import TarMember
 from pgbr.postgres.wal.incremental import LABEL_LINES, combined_name, is_incremental, read_header
 from pgbr.storage.base import ObjectMissing, StoreError
 
-Result = TypeVar("Result")
 LABEL = "backup_label"
 
 
-def from_any_copy(
+def from_any_copy[Result](
     found: list[BackupFile], route: Route, control: JobControl, use: Callable[[BackupFile], Result]
 ) -> Result:
     """Call `use` on the first copy of a base backup that works, and remove the others before it from `found`.
@@ -74,7 +72,7 @@ class _Link:
         self._readers: dict[int, ArchiveReader] = {}
         self.members = {_path_of(member): member for member in self.use(lambda reader: reader.members)}
 
-    def use(self, read: Callable[[ArchiveReader], Result]) -> Result:
+    def use[Result](self, read: Callable[[ArchiveReader], Result]) -> Result:
         def with_reader(stored: BackupFile) -> Result:
             if id(stored) not in self._readers:
                 self._readers = {id(stored): ArchiveReader(stored, self._control.stopped)}

@@ -113,5 +113,5 @@ def _read_database(recovered: Recovered, database: str, contents: Contents) -> N
 def _checksum(session: Session, quoted_name: bytes) -> tuple[Any, ...] | None:
     try:
         return session.execute(CHECKSUM % quoted_name).fetchone()
-    except (psycopg.errors.DataCorrupted, psycopg.errors.IndexCorrupted):
+    except psycopg.errors.DataCorrupted, psycopg.errors.IndexCorrupted:
         return None

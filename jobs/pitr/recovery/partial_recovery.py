@@ -11,12 +11,9 @@ import re
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from jobs.pitr.recovery.skipped_relations import RELATION_FILE, Wanted
 from jobs.runtime.control import JobControl
-
-Result = TypeVar("Result")
 
 # Each database's directory lists its skipped filenodes, because replay may copy the directory.
 MARKER = "pgbr_skipped"
@@ -75,7 +72,7 @@ def _split(name: str) -> tuple[str, str]:
     return (found[1], found[2]) if found else ("", "")
 
 
-def from_part(
+def from_part[Result](
     wanted: Wanted,
     attempt: Callable[[Part | None], Result],
     control: JobControl,

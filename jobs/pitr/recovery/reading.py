@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 from psycopg import sql
@@ -16,7 +16,6 @@ from pgbr.postgres.client.connection.session import Session, decode_name, name_b
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.servers.extensions import available_extensions
 
-Result = TypeVar("Result")
 APPLICATION_NAME = "pgbr recovery"
 EXTENSIONS = f"SELECT {name_bytes('extname')} FROM pg_catalog.pg_extension"  # noqa: S608
 # TimescaleDB's compressed chunks can be read only with its library preloaded.
@@ -24,7 +23,7 @@ NOT_PRELOADED = 'extension "timescaledb" must be preloaded'
 PREPARED = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = pg_catalog.current_database()"
 
 
-def with_extensions(recovered: Recovered, name: str, read: Callable[[], Result]) -> Result:
+def with_extensions[Result](recovered: Recovered, name: str, read: Callable[[], Result]) -> Result:
     """Call `read` on the database `name`, and return its result.
 
     If it needs an extension's library, the server is restarted with programs that have it, which may be

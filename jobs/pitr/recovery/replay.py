@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
@@ -44,8 +44,6 @@ from pgbr.postgres.servers.os_user import LocalServerError
 from pgbr.postgres.wal.lsn import format_lsn, last_switch, parse_lsn
 from pgbr.postgres.wal.target import Stop
 from pgbr.util.text import iso_time
-
-Result = TypeVar("Result")
 
 # A database that is being dropped has the connection limit -2.
 DATABASES = f"""
@@ -131,7 +129,7 @@ class Progress:
         return {"phase": self._label or self.phase, "bytes": self.done, "share": share}
 
 
-def read_recovered(
+def read_recovered[Result](
     job: Job,
     target: RecoveryTarget,
     flags: RestoreFlags,

@@ -21,7 +21,7 @@ Mark = records.Checkpoint | records.Running
 
 def read_route(
     route: Route, start_lsn: int, end_lsn: int, folder: Path, control: JobControl
-) -> Generator[Batch, None, None]:
+) -> Generator[Batch]:
     fetch, span = partial(route.fetch, control=control), range(start_lsn, end_lsn)
     return read_records(route.target.server, route.plan.files, span, fetch, folder, control)
 

@@ -49,7 +49,7 @@ def reserve_timeline(server: PitrServer) -> int:
             continue
         try:
             is_free = _reserve(server.storage, server.folder, timeline, folders)
-        except (StoreError, CannotDecrypt):
+        except StoreError, CannotDecrypt:
             if not seconds:
                 raise
             is_free = True

@@ -95,7 +95,7 @@ def extract_tar(chunks: Iterator[bytes], data: Path) -> None:
             if not path.parent.is_dir():
                 path.parent.mkdir(mode=0o700, parents=True)
             file = open(path, "xb", opener=_open_private)  # noqa: SIM115  # closed below
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             raise _refusal(member, "occurs twice") from None
         with closing(file):
             while piece := reader.read(PIECE_BYTES):

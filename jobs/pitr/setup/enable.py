@@ -311,7 +311,7 @@ def _start(server: PitrServer, database: Database, facts: SourceFacts, by: User)
     try:
         if inserted:
             _create_slot(row, database, {"leased_until": None})
-    except (PgToolsError, ServiceError):
+    except PgToolsError, ServiceError:
         with unreported():
             if not disable(row, by=by) and is_new:
                 forget(row, by=by)

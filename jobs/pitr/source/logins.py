@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
-from typing import TypedDict, TypeVar
+from typing import TypedDict
 
 import psycopg
 from django.db import transaction
@@ -25,8 +25,6 @@ from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.connection.settings import pin_settings
 from pgbr.postgres.client.errors import ConnectionFailed, LoginRefused, QueryFailed
 from pgbr.postgres.wal.replication import is_physical, physical
-
-Result = TypeVar("Result")
 
 APPLICATION_NAME = "pgbr"
 SESSION_SECONDS = 30.0
@@ -92,7 +90,7 @@ class Logins:
             )
         self._chosen, self._changes = "", {}
 
-    def enter(self, conninfo: Conninfo, attempt: Callable[[Conninfo], Result]) -> Result:
+    def enter[Result](self, conninfo: Conninfo, attempt: Callable[[Conninfo], Result]) -> Result:
         """Call `attempt` for one database after another, until one does not raise `LoginRefused`.
 
         The URL's database comes before "postgres", because it is known to have admitted the role.

@@ -58,7 +58,7 @@ def read_commits(
     only_files: Container[int] | None = None,
     xid: int = 0,
     since: datetime | None = None,
-) -> Generator[RowChanges, None, None]:
+) -> Generator[RowChanges]:
     """Yield every commit from the start of a segment up to the end of a stored file of the same run.
 
     With `only_files`, most commits that wrote to none of them are left out, but not that of `xid`. The same
@@ -86,7 +86,7 @@ def read_batches(
     keys: Sequence[str],
     control: JobControl,
     unneeded: frozenset[int] = frozenset(),
-) -> Generator[Batch, None, None]:
+) -> Generator[Batch]:
     """Yield a range's records as in `read_commits`, with the same errors, without most `unneeded` ones."""
     # Otherwise the files would seem to be missing, and would be removed from the windows.
     if not is_reachable_here(server.storage):

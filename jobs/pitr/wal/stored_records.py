@@ -29,7 +29,7 @@ def read_records(
     folder: Path,
     control: JobControl,
     unneeded: frozenset[int] = frozenset(),
-) -> Generator[Batch, None, None]:
+) -> Generator[Batch]:
     """Yield the records within a span of LSNs, in batches that are not empty, without most unneeded ones.
 
     `files` are those of one line of timelines, and `fetch` assembles some of them in a directory. Raise its
@@ -74,7 +74,7 @@ def _assemble(segments: dict[int, list[WalFile]], size: int, fetch: Fetch, folde
     return paths
 
 
-def _read_segment(path: Path, start_lsn: int, span: range, walker: Walker) -> Generator[Batch, None, None]:
+def _read_segment(path: Path, start_lsn: int, span: range, walker: Walker) -> Generator[Batch]:
     with path.open("rb") as segment:
         segment.seek(span.start - start_lsn)
         for lsn in span[::PIECE_BYTES]:

@@ -196,7 +196,7 @@ def _matches_content(
                 if wanted != os.pread(segment.fileno(), len(wanted), offset):
                     return False
                 offset += len(wanted)
-    except (ObjectMissing, BackupFileCorrupt):
+    except ObjectMissing, BackupFileCorrupt:
         return None
     return True
 

@@ -50,7 +50,7 @@ class WalReader:
         """Return a warning for each second storage that was read."""
         return [f"WAL was read from the second storage {name!r}. {why}" for name, why in self._used.items()]
 
-    def read(self, files: Sequence[WalFile]) -> Generator[tuple[WalFile, IO[bytes]], None, None]:
+    def read(self, files: Sequence[WalFile]) -> Generator[tuple[WalFile, IO[bytes]]]:
         """Yield each file, or one that has superseded it, with its verified object.
 
         Raise `StoreError`, `CannotDecrypt` or `OSError`.

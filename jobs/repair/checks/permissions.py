@@ -93,7 +93,7 @@ def may_see_values(row: RestoreJob, user: User) -> bool:
     """Return whether the user has the rights for `view_rows`, which are also those to apply a preview."""
     try:
         require_job_rights(row, user)
-    except (ServiceError, InvalidConninfo, CannotDecrypt):
+    except ServiceError, InvalidConninfo, CannotDecrypt:
         return False
     return True
 

@@ -320,7 +320,7 @@ def _numbers_repeat(session: Session, live: Description, key: SequenceColumn) ->
     try:
         with session.transaction(force_rollback=True):  # This releases the lock for lifting row security.
             return not identifies_rows(session, live, key.name)
-    except (errors.InsufficientPrivilege, errors.ReadOnlySqlTransaction):  # Row security hides the rows.
+    except errors.InsufficientPrivilege, errors.ReadOnlySqlTransaction:  # Row security hides the rows.
         return False
 
 
@@ -333,7 +333,7 @@ def _shows_its_number(session: Session, key: SequenceColumn, number: int) -> boo
     try:
         with session.transaction():
             return bool(session.execute(query.encode()).rowcount)
-    except (errors.DataError, errors.ProgrammingError, errors.InternalError):
+    except errors.DataError, errors.ProgrammingError, errors.InternalError:
         return True
 
 

@@ -152,7 +152,9 @@ def recorded_order(row: RestoreJob, conditions: Filter | None = None) -> RepairO
     conditions = conditions or Filter()
     repair = row.repair_record
     records = repair.added_selections
-    added = map(RepairSelection.from_dict, records, conditions.added or [Filter()] * len(records))
+    added = map(
+        RepairSelection.from_dict, records, conditions.added or [Filter()] * len(records), strict=False
+    )
     source = recorded_source(row)
     if isinstance(source, Transactions):
         source = replace(source, ids=list(map(TransactionId.parse, repair.read_transactions)))

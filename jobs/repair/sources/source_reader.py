@@ -259,7 +259,7 @@ class SourceReader:
                 loader.phase = "comparing"
                 with limits.lifted(True):
                     yield transaction
-        except (JobFailed, Interrupted):
+        except JobFailed, Interrupted:
             control.check()
             lock.check()
             raise

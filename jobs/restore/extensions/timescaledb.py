@@ -125,7 +125,7 @@ def start_workers(lock: TargetLock, *, interrupted: bool = False) -> list[str]:
     try:
         if lock.any_session.execute(IS_PRELOADED).fetchone() != (True,) or not lock.has_database(lock.name):
             return []
-    except (psycopg.Error, JobFailed):  # The job reports the lost connection.
+    except psycopg.Error, JobFailed:  # The job reports the lost connection.
         return []
     try:
         with lock.open_session(lock.name) as session:

@@ -63,7 +63,7 @@ LOAD_STATEMENT = re.compile(rb"(COPY|INSERT INTO) (?:%s\.)?%s (\()?" % (IDENTIFI
 SETTING = re.compile(rb"SET |SELECT pg_catalog\.set_config\(")
 
 # Returns the SQL that pg_restore writes for the given entries.
-ScriptSource = Callable[[Iterable[Entry]], Generator[bytes, None, None]]
+ScriptSource = Callable[[Iterable[Entry]], Generator[bytes]]
 
 UNCHANGED = "Nothing was changed."
 COMMITTED_BEFORE = (
@@ -136,7 +136,7 @@ def run_load_script(
 def script_source(loader: ArchiveLoader, archive: Path) -> ScriptSource:
     """Return the function that runs pg_restore on the dump at `archive`. Call `loader.begin` first."""
 
-    def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:
+    def scripts(entries: Iterable[Entry]) -> Generator[bytes]:
         loader.list_file = loader.lock.folder / "list"
         loader.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
         yield from loader.generate_sql(archive)

@@ -185,7 +185,7 @@ def find(session: Session, name: str, oid: int | None) -> SavedJournal | None:
     state = row[0] if row else ""
     try:
         journal = _parse_journal(json.loads(state)["journal"])
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         journal = Journal(schema, name, [])  # Undo refuses it, and it can still be dropped.
     return SavedJournal(replace(journal, schema=schema, name=name), table_oid)
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import lru_cache, partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -20,8 +20,7 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 
 # ruff: noqa: S608  the queries are built from constants
 
-Found = TypeVar("Found")
-ByName = dict[str, dict[str, list[Found]]]  # What each name stands for in each schema.
+type ByName[Found] = dict[str, dict[str, list[Found]]]  # What each name stands for in each schema.
 
 # The bits of pg_trigger.tgtype.
 ON_INSERT = 4
@@ -282,7 +281,7 @@ def _find_relations(session: Session, names: Iterable[str]) -> ByName[Relation]:
     return found
 
 
-def _resolve(given: str, own_schema: str, by_schema: Mapping[str, list[Found]]) -> list[Found]:
+def _resolve[Found](given: str, own_schema: str, by_schema: Mapping[str, list[Found]]) -> list[Found]:
     """The application's search_path is unknown, so look beside the trigger's table first."""
     for schema in [given] if given else [own_schema, "public", *by_schema]:
         if schema in by_schema:

@@ -198,8 +198,8 @@ def _error_lines(tool: str, log: str) -> list[str]:
     """
     # Parallel workers write the program name, the space and the message separately, so they interleave. The
     # groups are possessive because a server that repeats psql's prefix could otherwise cause catastrophic
-    # backtracking. (?!) works around possessive groups before Python 3.11.5; see BLANK in file_type.py.
-    start = re.compile(rf"(?:{re.escape(tool)}:(?:[^ ]+:\d+:|(?!))?+| |(?!))*+(?:error|fatal|ERROR|FATAL): +")
+    # backtracking.
+    start = re.compile(rf"(?:{re.escape(tool)}:(?:[^ ]+:\d+:)?+| )*+(?:error|fatal|ERROR|FATAL): +")
     found: list[str] = []
     in_group = False
     for line in log.splitlines():

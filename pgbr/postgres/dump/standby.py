@@ -109,7 +109,7 @@ def inspect_standby(conn: Session) -> Standby | None:
         with read_only_transaction(conn):
             state, problem = _diagnose(conn)
         return Standby(datetime.fromtimestamp(state.replayed_at, UTC) if state.replayed_at else None, problem)
-    except (QueryFailed, TypeError, ValueError, OverflowError):  # The server is not trusted.
+    except QueryFailed, TypeError, ValueError, OverflowError:  # The server is not trusted.
         return None
 
 

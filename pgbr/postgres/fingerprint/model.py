@@ -141,7 +141,7 @@ def parse_fingerprint(value: object) -> Fingerprint | None:
         return None
     try:
         return _build_fingerprint(value)
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         return None
 
 

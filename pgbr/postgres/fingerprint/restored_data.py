@@ -35,7 +35,7 @@ from pgbr.postgres.fingerprint.dumped_data import (
 )
 from pgbr.postgres.fingerprint.model import LARGE_OBJECT
 
-ScriptSource = Callable[[], Generator[bytes, None, None]]
+ScriptSource = Callable[[], Generator[bytes]]
 
 # The settings of pg_dump's session and of its output. TimeZone and lc_monetary keep the database's values,
 # which are the most likely to be the source's.

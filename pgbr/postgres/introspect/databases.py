@@ -64,7 +64,7 @@ def list_databases(conn: Session) -> list[ListedDatabase]:
             )
         sizes = _read_sizes(conn, [oid for _, oid, closed, *_ in found if not closed])
         return [_parse_row(raw, sizes.get(oid), *switches) for raw, oid, *switches in found]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None
 
 

@@ -157,7 +157,7 @@ def inspect_server(conn: Session) -> ServerFacts:
         row = rows[0] | _access_facts(_optional_value(conn, ACCESS_QUERY))
         facts = _build_facts(row, None if size is None else int(size), system_identifier(conn))
         check_storable(asdict(facts))
-    except (TypeError, ValueError, LookupError, AttributeError):
+    except TypeError, ValueError, LookupError, AttributeError:
         raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None
     return facts
 
@@ -170,7 +170,7 @@ def check_storable(values: dict[str, Any]) -> None:
     try:
         text = json.dumps(values, ensure_ascii=False, allow_nan=False)
         fits = len(text.encode()) <= MAX_JSON_BYTES and "\\u0000" not in text
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         fits = False
     if not fits:
         raise QueryFailed("The server's version or settings are too long or are not text. Check the address.")

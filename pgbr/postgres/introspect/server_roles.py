@@ -87,5 +87,5 @@ def inspect_roles(session: Session, *, creating: bool) -> TargetRoles:
             with_password=frozenset(name for (name,) in passwords),
             inherited=frozenset(inherited),
         )
-    except (TypeError, ValueError, AttributeError):
+    except TypeError, ValueError, AttributeError:
         raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None

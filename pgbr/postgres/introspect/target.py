@@ -265,7 +265,7 @@ def inspect_target(maintenance: Session, inside: Session | None, name: str) -> T
             isinstance(getattr(facts, field.name), FIELD_TYPES[str(field.type)]) for field in fields(facts)
         ):
             return facts
-    except (TypeError, ValueError, LookupError, AttributeError):
+    except TypeError, ValueError, LookupError, AttributeError:
         pass
     raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.")
 

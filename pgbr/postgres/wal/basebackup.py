@@ -109,7 +109,7 @@ class BaseBackupStream:
                 start_lsn=min(parse_lsn(each["Start-LSN"]) for each in ranges),
                 end_lsn=max(parse_lsn(each["End-LSN"]) for each in ranges),
             )
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             raise CorruptArchive(
                 "The base backup does not end with a valid manifest, so nothing was stored. Check that the "
                 "connection reaches PostgreSQL directly."

@@ -136,7 +136,10 @@ def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None)
         {oid: decode_name(name) for oid, name in schemas},
         {oid: TableRow(schema, decode_name(name), *rest) for oid, schema, name, *rest in tables},
         parse_lsn(lsn),
-        {oid: list(map(CatalogColumn, map(decode_name, names), xids)) for oid, names, xids in columns},
+        {
+            oid: list(map(CatalogColumn, map(decode_name, names), xids, strict=True))
+            for oid, names, xids in columns
+        },
         {oid: TableSize(*rest) for oid, *rest, _ in counts},
         {oid: growth for oid, *_, growth in counts},
     )

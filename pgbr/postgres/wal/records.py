@@ -109,7 +109,7 @@ def written_row(record: bytes, offset: int, major: int, *, in_place: bool) -> by
         if data:
             return data if in_place else data_of(data)
         return data_of(row_in_image(decompress_image(image, compression, PAGE_BYTES), offset))
-    except (struct.error, LookupError, ValueError):
+    except struct.error, LookupError, ValueError:
         return None
 
 

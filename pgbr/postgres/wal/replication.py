@@ -132,7 +132,7 @@ def _report(conn: Session, slot_name: str, flushed_lsn: int) -> datetime:
     read_results(pgconn)
     try:
         return EPOCH + timedelta(microseconds=SEND_TIME[reply[:1]].unpack_from(reply)[0])
-    except (KeyError, struct.error, OverflowError):
+    except KeyError, struct.error, OverflowError:
         raise psycopg.OperationalError("the server did not send its time") from None
 
 

@@ -59,7 +59,7 @@ def split_row(row: bytes, shapes: Sequence[Shape]) -> list[bytes | None]:
                 length = _variable_length(data, position)
             datums.append(data[position : position + length])
             position += length
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise WrongLayout from None
     if position != len(data):
         raise WrongLayout

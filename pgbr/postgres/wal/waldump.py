@@ -69,7 +69,7 @@ class Scan:
         self._segments = segments
         self._end_lsn = end_lsn
 
-    def records(self, on_lines: Callable[[str], None] = lambda _: None) -> Generator[Record, None, None]:
+    def records(self, on_lines: Callable[[str], None] = lambda _: None) -> Generator[Record]:
         """Yield the records that `WANTED_RECORD` selects, or raise `ToolFailed`.
 
         `on_lines` receives all lines of records, in large pieces, each after its records have been yielded.

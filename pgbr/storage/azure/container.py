@@ -10,7 +10,7 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pgbr.storage.azure.credentials import Credentials
 from pgbr.storage.azure.errors import invalid_response_error, translate_error
@@ -20,7 +20,6 @@ from pgbr.storage.retry import STOP_POLL_SECONDS, Retrier
 if TYPE_CHECKING:
     from azure.storage.blob import BlobClient, ContainerClient
 
-T = TypeVar("T")
 
 WRITER_METADATA_KEY = "pgbr_writer"  # identifies the writer of a blob
 BRIEF_RETRY_SECONDS = 10.0  # how long small requests are retried during an outage
@@ -53,7 +52,7 @@ class Container:
         location = f"Storage {self.name}, container {self._credentials.container}"
         return f"{location}, key {key}" if key else location
 
-    def call(self, doing: str, key: str, operation: Callable[[ContainerClient], T]) -> T:
+    def call[T](self, doing: str, key: str, operation: Callable[[ContainerClient], T]) -> T:
         """Run a request once. `key` is only for messages."""
         try:
             from azure.core.exceptions import AzureError, DeserializationError
@@ -67,19 +66,19 @@ class Container:
         seconds = READ_SECONDS if self.retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
         try:
             return operation(get_client(self._credentials, self._ca_certificate, seconds))
-        except (DeserializationError, AttributeError, LookupError, TypeError, ValueError):
+        except DeserializationError, AttributeError, LookupError, TypeError, ValueError:
             # The library does not validate responses, so missing and malformed fields raise these.
             raise invalid_response_error(self.describe_location(key), doing) from None
         except (AzureError, HTTPError, OSError) as error:
             raise translate_error(error, self.describe_location(key), doing) from None
 
-    def call_blob(self, doing: str, key: str, operation: Callable[[BlobClient], T]) -> T:
+    def call_blob[T](self, doing: str, key: str, operation: Callable[[BlobClient], T]) -> T:
         """Run a request about the blob `key` once."""
         if not key or {".", ".."} & set(key.replace("\\", "/").split("/")):  # URLs would resolve these.
             raise StoreError(f"{self.describe_location(key)}: this is not a valid blob name.")
         return self.call(doing, key, lambda client: operation(client.get_blob_client(key)))
 
-    def retry_briefly(self, attempt: Callable[[], T]) -> T:
+    def retry_briefly[T](self, attempt: Callable[[], T]) -> T:
         """Call `attempt`, retrying transient errors for a short time, because a caller is waiting."""
         return Retrier(min(BRIEF_RETRY_SECONDS, self.retry_seconds), never_stop).run(attempt)
 
@@ -105,7 +104,7 @@ def _install_command() -> str:
     return shlex.join([sys.executable, "-m", "pip", "install", "azure-storage-blob"])
 
 
-def wait_for(future: Future[T], stop: StopCheck) -> T:
+def wait_for[T](future: Future[T], stop: StopCheck) -> T:
     """Return the result, or raise `StoreInterrupted` and leave the request to end on its own."""
     patient_until = time.monotonic() + STOP_GRACE_SECONDS
     while not future.done():

@@ -7,7 +7,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from pgbr.storage.azure.blocks import MAX_BLOCKS, block_id, block_size, discard_blocks, new_token
 from pgbr.storage.azure.container import WRITER_METADATA_KEY, BlobMetadata, Container, wait_for
@@ -29,7 +29,6 @@ from pgbr.util.threads import in_background
 if TYPE_CHECKING:
     from azure.storage.blob import BlobClient
 
-T = TypeVar("T")
 
 ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
 
@@ -170,7 +169,7 @@ class AzureWriter(PartWriter):
     def _head(self) -> BlobMetadata:
         return self._run(lambda: self._container.head(self._key))
 
-    def _run(self, attempt: Callable[[], T]) -> T:
+    def _run[T](self, attempt: Callable[[], T]) -> T:
         """Call `attempt` with retries, in a thread that `stop` does not have to wait for."""
         self._request = request = in_background(lambda: self._retrier.run(attempt), "pgbr-azure-request")
         return wait_for(request, self._stop)

@@ -113,7 +113,7 @@ class Folder:
             try:
                 with self.parent_fd("/".join(steps[:depth])) as parent:
                     os.rmdir(steps[depth - 1], dir_fd=parent)
-            except (OSError, StoreError):
+            except OSError, StoreError:
                 return
 
     def require_local(self) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from pgbr.storage.base import FOREVER, PROBE_NAME, StoreError, never_stop
@@ -20,7 +20,6 @@ from pgbr.storage.s3.retention import Retention, StoredCallback
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
-T = TypeVar("T")
 
 WRITER_METADATA_KEY = "pgbr-writer"  # the metadata key that identifies the writer of an object
 BRIEF_RETRY_SECONDS = 10.0  # how long small requests are retried during an outage
@@ -72,7 +71,7 @@ class Bucket:
         self._refusal = refusal
         self._parameters = parameters
 
-    def call(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
+    def call[T](self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
         """Run an S3 request once, converting any botocore error to `StoreError`."""
         from botocore.exceptions import BotoCoreError, ClientError
 
@@ -91,16 +90,16 @@ class Bucket:
             if instance and used and rejects_credentials(error) and instance.replace(used):
                 raise StoreError(str(failure), transient=True) from error
             raise failure from error
-        except (LookupError, TypeError, ValueError, RecursionError):
+        except LookupError, TypeError, ValueError, RecursionError:
             # botocore does not validate responses, so missing fields, invalid dates and redirect loops raise
             # these.
             raise invalid_response_error(self.describe_location(key), doing) from None
 
-    def call_with_retries(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
+    def call_with_retries[T](self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
         """Run an S3 request, retrying transient errors for at most BRIEF_RETRY_SECONDS."""
         return self.retry_briefly(lambda: self.call(doing, key, operation))
 
-    def retry_briefly(self, attempt: Callable[[], T]) -> T:
+    def retry_briefly[T](self, attempt: Callable[[], T]) -> T:
         """Call `attempt`, retrying transient storage errors for at most BRIEF_RETRY_SECONDS.
 
         This is shorter than the retry period of uploads, because a caller is waiting.

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pgbr.storage.base import ObjectHidden, ObjectInfo, ObjectMissing, StoreError
 from pgbr.storage.object_names import backup_file_key
@@ -21,7 +21,6 @@ from pgbr.storage.s3.errors import AccessDenied, NotImplementedByStore, invalid_
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
-T = TypeVar("T")
 
 DOING = "list object versions"
 MAX_PAGES_PER_KEY = 10  # Every DELETE adds another marker, and a page holds 1,000.
@@ -41,7 +40,7 @@ class Version:
     is_marker: bool
 
 
-def request_hidden(bucket: Bucket, key: str, missing: ObjectMissing, request: Callable[[str], T]) -> T:
+def request_hidden[T](bucket: Bucket, key: str, missing: ObjectMissing, request: Callable[[str], T]) -> T:
     """Call `request` with the id of the newest version of a key that the storage reported as `missing`.
 
     Raise `ObjectMissing` if there is no version or the storage does not tell, and `ObjectHidden` if there is

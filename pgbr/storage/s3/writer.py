@@ -6,7 +6,7 @@ import hashlib
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 from uuid import uuid4
 
 from pgbr.storage.base import (
@@ -29,7 +29,6 @@ from pgbr.storage.s3.retention import Retention
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
-T = TypeVar("T")
 
 ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
 
@@ -222,7 +221,7 @@ class S3Writer(PartWriter):
         """Return the stored object's metadata, or None if it is missing or access is denied."""
         try:
             return self._retrier.run(lambda: self._bucket.head(self._key))
-        except (ObjectMissing, AccessDenied):
+        except ObjectMissing, AccessDenied:
             return None
 
     def _remove(self) -> None:
@@ -240,7 +239,7 @@ class S3Writer(PartWriter):
             return
         self._call("remove the unfinished object", lambda s3: s3.delete_object(**self._object_params()))
 
-    def _call(self, doing: str, operation: Callable[[S3Client], T]) -> T:
+    def _call[T](self, doing: str, operation: Callable[[S3Client], T]) -> T:
         return self._bucket.call(doing, self._key, operation)
 
     def _object_params(self) -> Any:

@@ -8,7 +8,6 @@ import stat as modes
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from pgbr.storage.base import ObjectMissing, StopCheck, StoreError, never_stop
 from pgbr.storage.local.folder import is_part
@@ -27,8 +26,6 @@ from pgbr.storage.sftp.session import (
 )
 from pgbr.storage.sftp.transport import Account, ConnectionFailed
 from pgbr.util.text import UNSTORABLE
-
-T = TypeVar("T")
 
 ANSWER_SECONDS = 60
 INTERACTIVE_ANSWER_SECONDS = 10  # while a user is waiting and a web thread is occupied
@@ -96,7 +93,7 @@ class Directory:
                 raise
             POOL.give_back(session)
 
-    def run(self, doing: str, key: str, step: Callable[[Session], T], stop: StopCheck = never_stop) -> T:
+    def run[T](self, doing: str, key: str, step: Callable[[Session], T], stop: StopCheck = never_stop) -> T:
         """Run `step`, and repeat it on a new connection during an outage."""
 
         def attempt() -> T:

@@ -129,7 +129,7 @@ def _load(pem: str) -> Any:
             usable = isinstance(key, ed25519.Ed25519PrivateKey | ec.EllipticCurvePrivateKey)
         if usable and _public_line(key):
             return key
-    except (ValueError, TypeError, UnsupportedAlgorithm, NotImplementedError):
+    except ValueError, TypeError, UnsupportedAlgorithm, NotImplementedError:
         pass
     raise InvalidSshSetting(UNUSABLE)
 

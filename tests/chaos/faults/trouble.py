@@ -8,14 +8,12 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from random import Random
-from typing import TypeVar
 
 from tests.proxy import Proxy
 
 # A fault blocks for as long as it lasts and returns a description of what it affected. It raises an error if
 # it could not take effect.
 Fault = Callable[[Random], str]
-Subject = TypeVar("Subject", bound=Hashable)
 PATIENCE = 10.0  # Seconds that a fault waits for an unaffected component, and then for something to affect.
 LONG_PATIENCE = 60.0  # The same, for faults that block nothing while they wait.
 
@@ -32,7 +30,7 @@ class FaultCoordinator:
         self._locks: defaultdict[Hashable, threading.Lock] = defaultdict(threading.Lock)
 
     @contextmanager
-    def alone(
+    def alone[Subject: Hashable](
         self,
         choice: Mapping[str, Subject],
         dice: Random,

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 import psycopg
@@ -26,7 +26,6 @@ from tests.chaos.servers import Server
 from tests.chaos.stage import Stage
 
 Act = Callable[[Random], str]
-Row = TypeVar("Row", bound=Model)
 
 
 class NothingToDo(Exception):
@@ -116,7 +115,7 @@ def scene(stage: Stage, seed: int) -> Scene:
     return Scene(stage, sources, [theirs])
 
 
-def any_of(dice: Random, rows: QuerySet[Row], newest: int = 40) -> Row:
+def any_of[Row: Model](dice: Random, rows: QuerySet[Row], newest: int = 40) -> Row:
     """Return a random row among the `newest`. Raise `NothingToDo` if there are none."""
     found = list(rows.order_by("-created_at", "id")[:newest])
     if not found:

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import ctypes
 import gzip
 import io
 import tarfile
+from compression import zstd
 from pathlib import Path
 
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.programs import process
 from pgbr.postgres.client.programs.toolset import Toolset
 from tests import servers
-
-MOST_BYTES = 64 * 2**20
 
 
 def toolset(major: int) -> Toolset:
@@ -72,14 +70,4 @@ def _quoted(conninfo: Conninfo) -> str:
 def _plain(artifact: bytes, key: str) -> bytes:
     if key.endswith(".gz"):
         return gzip.decompress(artifact)
-    return _unzstd(artifact) if key.endswith(".zst") else artifact
-
-
-def _unzstd(packed: bytes) -> bytes:
-    """Decompress with libzstd, as pg_dump does. Python has no zstd module before 3.14."""
-    library = ctypes.CDLL("libzstd.so.1")
-    library.ZSTD_decompress.restype = ctypes.c_size_t
-    into = ctypes.create_string_buffer(MOST_BYTES)
-    size = library.ZSTD_decompress(into, ctypes.c_size_t(MOST_BYTES), packed, ctypes.c_size_t(len(packed)))
-    assert not library.ZSTD_isError(ctypes.c_size_t(size))
-    return into.raw[:size]
+    return zstd.decompress(artifact) if key.endswith(".zst") else artifact

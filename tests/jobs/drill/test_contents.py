@@ -83,7 +83,7 @@ def dump(source: Source, *options: str) -> bytes:
 def compare(source: Source, script: bytes, change: str = "SELECT") -> DataComparison:
     """Compare a database with a script, which arrives in small pieces, after running `change` in it."""
 
-    def pieces() -> Generator[bytes, None, None]:
+    def pieces() -> Generator[bytes]:
         yield from (script[at : at + 97] for at in range(0, len(script), 97))
 
     with closing(psycopg.connect(source.url, autocommit=True, client_encoding="UTF8")) as session:

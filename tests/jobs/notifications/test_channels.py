@@ -15,6 +15,7 @@ from jobs.access.secrets import encrypt
 from jobs.models import Database, Notification, NotificationTarget
 from jobs.notifications import channel_senders, channel_settings
 from jobs.notifications.message import new_secret
+from pgbr.env import SmtpServer
 from pgbr.postgres.servers.free_port import free_port
 from pgbr.util.http import RequestFailed
 from tests.jobs.notifications.conftest import MakeTarget, deliver, ended
@@ -29,9 +30,8 @@ HOSTILE = 'shop\r\nBcc: eve@example.com\r\n\r\n<b>"}\u2028\u202e' + "x" * 60
 
 @pytest.fixture
 def mails(settings: Settings) -> Iterator[MailSink]:
-    settings.EMAIL_BACKEND = "django.core.mail.backends.smtp.EmailBackend"
     with MailSink() as sink:
-        settings.EMAIL_HOST, settings.EMAIL_PORT = "127.0.0.1", sink.port
+        settings.SMTP_SERVER = SmtpServer("127.0.0.1", sink.port)
         yield sink
 
 

@@ -15,6 +15,7 @@ from jobs.access.roles import Role, set_role
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
 from jobs.models import ActivityEvent, Database, NotificationTarget
 from jobs.models.notification import Channel, EventKind
+from pgbr.env import SmtpServer
 from tests.jobs.notifications.conftest import MakeTarget
 from tests.schedules.conftest import MakeSchedule
 from tests.schedules.monitor import Monitor
@@ -101,7 +102,7 @@ def test_undecryptable_channel_url_can_be_replaced(user: User, make_target: Make
 def test_invalid_channel_settings_are_refused_with_the_field_name(
     user: User, make_target: MakeTarget, settings: Any
 ) -> None:
-    row, settings.EMAIL_HOST = make_target("taken"), ""
+    row, settings.SMTP_SERVER = make_target("taken"), SmtpServer()
     cases: list[tuple[dict[str, Any], str, str]] = [
         ({"name": "taken"}, "name", "already exists"),
         ({"name": " "}, "name", "blank"),
@@ -119,7 +120,7 @@ def test_invalid_channel_settings_are_refused_with_the_field_name(
             CHANNELS.create(HOOK | values, by=user)
         assert raised.value.field == field
         assert "hunter2" not in str(raised.value)
-    settings.EMAIL_HOST = "localhost"
+    settings.SMTP_SERVER = SmtpServer("localhost")
     with pytest.raises(InvalidValue, match="required"):
         CHANNELS.update(row, {"type": "email"}, by=user)
     assert NotificationTarget.objects.count() == 1

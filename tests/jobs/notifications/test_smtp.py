@@ -37,13 +37,11 @@ def send(
     server: MailSink, settings: Settings, monkeypatch: pytest.MonkeyPatch, make_target: MakeTarget, user: User
 ) -> Send:
     """Return a function that sends a test message, given the part of EMAIL_URL before the host."""
-    settings.EMAIL_BACKEND = "django.core.mail.backends.smtp.EmailBackend"
     target = make_target(channel="email", sealed_address=encrypt("ops@example.com"))
 
     def run(start: str) -> None:
         monkeypatch.setenv("EMAIL_URL", f"{start}127.0.0.1:{server.port}")
-        for name, value in env.email().items():
-            setattr(settings, name, value)
+        settings.SMTP_SERVER = env.smtp_server()
         channel_settings.send_test(target, by=user)
 
     return run
@@ -162,10 +160,10 @@ def test_email_accepted_after_twelve_seconds_succeeds(
 
 @pytest.mark.parametrize("limit", ["reply", "session"])
 def test_unresponsive_smtp_server_is_reported_as_a_timeout(
-    server: MailSink, send: Send, settings: Settings, monkeypatch: pytest.MonkeyPatch, limit: str
+    server: MailSink, send: Send, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     if limit == "reply":
-        settings.EMAIL_TIMEOUT = 1
+        monkeypatch.setattr("jobs.notifications.smtp.REPLY_SECONDS", 1)
     else:
         monkeypatch.setattr("jobs.notifications.smtp.SESSION_SECONDS", 1)
     released = threading.Event()

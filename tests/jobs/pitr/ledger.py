@@ -26,7 +26,7 @@ class Ledger:
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._write, daemon=True)
 
-    def __enter__(self) -> "Ledger":
+    def __enter__(self) -> Ledger:
         with psycopg.connect(self.url) as conn:
             conn.execute(f"CREATE TABLE {self.table} (id integer PRIMARY KEY, padding text)")
             conn.execute(f"ALTER TABLE {self.table} ALTER padding SET STORAGE EXTERNAL")

@@ -43,7 +43,7 @@ def protect(database: Database, by: User, **settings: Any) -> PitrServer:
     return server
 
 
-def run_base_backups(streamer: "Streamer | None" = None) -> None:
+def run_base_backups(streamer: Streamer | None = None) -> None:
     """Run the jobs that are due on the backup queue, and check that they succeed.
 
     Pass the `streamer` that holds the server's lease, because a base backup waits for it to store the WAL.

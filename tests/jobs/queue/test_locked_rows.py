@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TypeVar
 
 import psycopg
 import pytest
@@ -40,8 +39,6 @@ from tests.workers import database_url
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-Result = TypeVar("Result")
-
 
 @pytest.fixture(autouse=True)
 def _short_stale_period(settings: Settings) -> None:
@@ -61,7 +58,7 @@ def locked(model: type[Model], *keys: object) -> Iterator[None]:
         yield
 
 
-def unblocked(work: Callable[[], Result]) -> Result:
+def unblocked[Result](work: Callable[[], Result]) -> Result:
     """Run `work` in another thread, and fail if it waits for the lock to be released."""
 
     def run() -> Result:

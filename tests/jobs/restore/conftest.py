@@ -6,7 +6,7 @@ import threading
 import uuid
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 import pytest
@@ -111,10 +111,7 @@ class Restores:
         return receive_upload(self.backups.user, name, iter([content]), len(content))
 
 
-Row = TypeVar("Row", RestoreJob, MigrationJob)
-
-
-def completed(row: Row) -> Row:
+def completed[Row: (RestoreJob, MigrationJob)](row: Row) -> Row:
     assert (row.status, row.error) == ("completed", None), row.error
     return row
 

@@ -106,5 +106,5 @@ def test_bounded_log_keeps_its_first_and_last_lines_and_omits_the_middle() -> No
 
 
 def test_an_error_is_found_when_no_space_follows_the_name_of_the_tool():
-    # Parallel workers interleave their output. Python before 3.11.5 needs a workaround to match this line.
+    # Parallel workers interleave their output.
     assert format_tool_error("pg_dump", 1, "pg_dump:error: first\npg_dump: reading indexes") == "first"

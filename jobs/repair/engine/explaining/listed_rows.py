@@ -38,7 +38,7 @@ class RowLister:
         numbers = [_numbers(staged, condition) for staged in tables]
         results = run_together(self._session, [f"SELECT count(*) FROM ({query}) n" for query in numbers])
         counts = [result.rows[0][0] for result in results]
-        queries = map(_rows_query, tables, numbers, _limits(tables, counts))
+        queries = map(_rows_query, tables, numbers, _limits(tables, counts), strict=True)
         for staged, count, result in zip(tables, counts, run_together(self._session, queries), strict=True):
             self.rows += self._listed(staged, result.rows)
             self.unlisted += count - len(result.rows)

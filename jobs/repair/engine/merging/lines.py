@@ -60,7 +60,7 @@ def merge_lines(versions: Versions) -> str:
 
 def split_sections(versions: Versions) -> list[Section]:
     """Raise `CannotMerge` if a version has too many lines or edits."""
-    old, new, live = map(str.split, versions, _line_ends(versions))
+    old, new, live = map(str.split, versions, _line_ends(versions), strict=True)
     if max(len(old), len(new), len(live)) > MAX_LINES:
         raise CannotMerge
     in_old = _certain_matches(new, old)

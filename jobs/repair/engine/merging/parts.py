@@ -19,7 +19,7 @@ def changed_parts(column: str, versions: Versions) -> list[ValuePart]:
         return []
     try:
         found = list(islice(_parts(versions), MAX_PARTS + 1))
-    except (CannotMerge, RecursionError):
+    except CannotMerge, RecursionError:
         return []
     return [ValuePart(column, path, *map(shortened, texts)) for path, texts in found]
 

@@ -29,7 +29,7 @@ def merge_value(versions: Versions) -> Merge:
     """Return the live value without the mistake. If no part of it can be changed, it clashes as a whole."""
     try:
         return _merge(versions)
-    except (CannotMerge, RecursionError):
+    except CannotMerge, RecursionError:
         return Merge(versions.live, [versions])
 
 

@@ -9,13 +9,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from jobs.repair.engine.model.conventions import holds_secret
 from jobs.repair.engine.model.samples import Sample
 from jobs.repair.engine.model.value_parts import ValuePart
-
-Text = TypeVar("Text", str, str | None)
 
 _REST = r"[\w$./+=,:-]+"
 FORMS = (
@@ -51,14 +48,14 @@ class SecretMask:
         text = SECRET_FORM.sub(lambda found: self._placeholder(found[0]), text)
         return LONG_WORD.sub(self._mask_if_random, text)
 
-    def value(self, table: str, column: str, value: Text) -> Text:
+    def value[Text: (str, str | None)](self, table: str, column: str, value: Text) -> Text:
         if value is None or value in NOT_SECRET:
             return value
         if len(value) < MIN_KEY_CHARS:
             table = ""  # In a table of sessions or tokens, a short key is an ordinary ID.
         return self._placeholder(value) if holds_secret(table, column) else self.text(value)
 
-    def values(self, table: str, values: Mapping[str, Text]) -> dict[str, Text]:
+    def values[Text: (str, str | None)](self, table: str, values: Mapping[str, Text]) -> dict[str, Text]:
         return {name: self.value(table, name, value) for name, value in values.items()}
 
     def sample(self, sample: Sample) -> Sample:

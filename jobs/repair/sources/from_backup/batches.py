@@ -47,7 +47,7 @@ class BatchReader:
 
     def read(
         self, table: ComparedTable, line_filter: LineFilter | None = None
-    ) -> closing[Generator[StagedRows, None, None]]:
+    ) -> closing[Generator[StagedRows]]:
         """Return a context with at least one batch, which may be empty. Each replaces the one before it.
 
         Do not iterate inside a savepoint, where TRUNCATE would keep the old file. The filter may be changed
@@ -55,7 +55,7 @@ class BatchReader:
         """
         return closing(self._batches(table, line_filter or LineFilter()))
 
-    def _batches(self, table: ComparedTable, line_filter: LineFilter) -> Generator[StagedRows, None, None]:
+    def _batches(self, table: ComparedTable, line_filter: LineFilter) -> Generator[StagedRows]:
         session = self._session
         batch = StagedRows(session, [table])
         name = batch.name(table)
@@ -73,7 +73,7 @@ class BatchReader:
                     rename_columns(session, name, dumped_names)
             session.execute(f"DROP TABLE {name}")
 
-    def _fill(self, table: ComparedTable, name: str, line_filter: LineFilter) -> Generator[int, None, None]:
+    def _fill(self, table: ComparedTable, name: str, line_filter: LineFilter) -> Generator[int]:
         """Load rows into the table `name`. Yield their size whenever it is full, and at the end."""
         size = 0
         for order, entries in by_column_order(self._toc, table.data).items():

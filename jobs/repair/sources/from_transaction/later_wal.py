@@ -73,7 +73,7 @@ class LaterWal:
         self.has_findings = any(findings)
         return self._found
 
-    def batches(self) -> Generator[Batch, None, None]:
+    def batches(self) -> Generator[Batch]:
         """Yield the WAL from a checkpoint before the transactions began, so that old rows can be read."""
         server = self.source.server
         first = self.source.ids[0]

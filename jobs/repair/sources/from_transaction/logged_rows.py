@@ -130,7 +130,7 @@ class LoggedRows:
 
     def _changes(
         self, spans: list[range], files: Container[int], watch: Callable[[Batch], None] | None = None
-    ) -> Generator[LoggedChange, None, None]:
+    ) -> Generator[LoggedChange]:
         major = self.route.target.server.major or 0
         for span in spans:
             with closing(read_route(self.route, span.start, span.stop, self.folder, self.control)) as batches:

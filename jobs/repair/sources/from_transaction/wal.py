@@ -108,7 +108,7 @@ class TransactionWal:
                 return
         raise StartNotStored
 
-    def _batches(self, start_lsn: int, end_lsn: int) -> closing[Generator[Batch, None, None]]:
+    def _batches(self, start_lsn: int, end_lsn: int) -> closing[Generator[Batch]]:
         return closing(read_route(self.route, start_lsn, end_lsn, self.folder, self.control))
 
     def _precedes_start(self, batch: Batch, xid: int) -> bool:

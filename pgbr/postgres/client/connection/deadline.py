@@ -108,5 +108,5 @@ def bytes_received(connected: socket.socket) -> int:
     try:
         info = connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, TCP_INFO_BYTES)
         return int(struct.unpack_from("=Q", info, BYTES_RECEIVED_OFFSET)[0])
-    except (OSError, struct.error):  # a Unix socket, or an older kernel
+    except OSError, struct.error:  # a Unix socket, or an older kernel
         return 0

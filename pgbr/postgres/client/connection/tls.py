@@ -59,7 +59,7 @@ def without_private_keys(pem: str) -> str:
 def _load_certificates(pem: str, label: str, error: type[InvalidConninfo]) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(pem.encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise error(
             f"The {label} is not in PEM format. It must begin with -----BEGIN CERTIFICATE-----."
         ) from None
@@ -80,7 +80,7 @@ def _check_pair(cert_pem: str, key_pem: str) -> None:
         raise InvalidConninfo("The client key is not a private key in PEM format.") from None
     try:
         key_matches = key.public_key() == certificate.public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise InvalidClientCertificate("The client certificate's key type is not supported.") from None
     if not key_matches:
         raise InvalidConninfo("The client key does not match the client certificate.")

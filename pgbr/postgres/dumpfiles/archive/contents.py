@@ -416,7 +416,7 @@ def _is_empty(data: bytes, compression: str) -> bool:
             data = zstandard.ZstdDecompressor().decompressobj().decompress(data)
         elif compression == "lz4":
             data = _lz4_literals(data)
-    except (zlib.error, zstandard.ZstdError, ValueError):
+    except zlib.error, zstandard.ZstdError, ValueError:
         return False
     return data.strip(b"\n") in (b"", b"\\.")
 

@@ -7,9 +7,9 @@ import gzip
 import io
 import lzma
 import re
-import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from compression import zstd
 from functools import partial
 from typing import Protocol
 
@@ -18,11 +18,6 @@ import lz4.frame
 from pgbr.postgres.client.errors import CorruptArchive
 from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.util.chunks import ChunkReader, split_chunks
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 GZIP_MAGIC = b"\x1f\x8b\x08"
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"

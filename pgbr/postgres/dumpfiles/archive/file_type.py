@@ -9,9 +9,7 @@ from pgbr.postgres.dumpfiles.archive.tar import BLOCK, parse_header
 from pgbr.postgres.dumpfiles.archive.toc import MAGIC
 
 # Matches comments and white space before the first statement. Possessive quantifiers prevent backtracking.
-# Before Python 3.11.5, a possessive group keeps what its last, failed iteration consumed, unless it ends with
-# (?!).
-BLANK = re.compile(rb"(?:\s++|--[^\n]*+(?:\n|\Z)|/\*(?:[^*]++|\*(?!/)|(?!))*+\*/|(?!))++")
+BLANK = re.compile(rb"(?:\s++|--[^\n]*+(?:\n|\Z)|/\*(?:[^*]++|\*(?!/))*+\*/)++")
 FIRST_WORDS = frozenset(
     b"""abort alter analyze begin call comment copy create delete do drop explain grant import insert lock
     merge reassign refresh reindex release repack reset revoke rollback savepoint security select set show

@@ -227,7 +227,7 @@ def _read_created(reader: ArchiveReader) -> datetime | None:
     second, minute, hour, day, month, year, _ = (reader.integer() for _ in range(7))
     try:
         return datetime(1900 + year, 1 + month, day, hour, minute, second)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

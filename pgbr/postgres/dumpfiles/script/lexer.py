@@ -27,12 +27,8 @@ CONTINUATION_BYTES = bytes(
 
 
 def _many(*alternatives: bytes) -> bytes:
-    """Return a possessive pattern that matches any number of the alternatives.
-
-    Before Python 3.11.5, a group that fails after a partial match leaves the end of that partial match as the
-    overall end. The extra (?!) alternative fails at the start of the group, which resets the position.
-    """
-    return rb"(?:" + b"|".join([*alternatives, rb"(?!)"]) + rb")*+"
+    """Return a possessive pattern that matches any number of the alternatives."""
+    return rb"(?:" + b"|".join(alternatives) + rb")*+"
 
 
 _COMMENT_LINE = COMMENT + rb"[\r\n]"

@@ -142,7 +142,7 @@ class Writer:
         try:
             if not self.live.execute(statements.encode()).rowcount:
                 return
-        except (psycopg.IntegrityError, psycopg.errors.UndefinedColumn):
+        except psycopg.IntegrityError, psycopg.errors.UndefinedColumn:
             return
         self.twin.execute(f"SET writer.at = '{at.isoformat()}'; {statements}".encode())
 

@@ -196,7 +196,7 @@ def _same_effect(one: Json, other: Json, column: str) -> bool:
         return True
     try:
         return _added(one, column) == _added(other, column)
-    except (InvalidOperation, TypeError):
+    except InvalidOperation, TypeError:
         return False
 
 

@@ -215,7 +215,7 @@ class NearbyReader:
         place = bisect_left(self._times, time, 1, len(self._times) - 1)
         return min(abs(time - self._times[place - 1]), abs(time - self._times[place]))
 
-    def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch, None, None]]:
+    def _batches(self, run: Run, start: int, end: int) -> closing[Generator[Batch]]:
         return closing(read_batches(self._server, run.timeline, start, end, self._keys, self._control))
 
     def _commits(self, record_filter: RecordFilter, run: Run, span: range) -> _Commits:
@@ -262,7 +262,7 @@ class NearbyReader:
         findings.relations = find_relations(findings.writes, self._own)
         return findings
 
-    def _changes(self, run: Run, parts: list[_Part], files: set[int]) -> Generator[LoggedChange, None, None]:
+    def _changes(self, run: Run, parts: list[_Part], files: set[int]) -> Generator[LoggedChange]:
         """Yield the changes of some files, from early enough before each part to have its old rows."""
         route = plan_routes(self._server, self._ids, self._keys, self._control)["new"]
         size = route.segment_bytes
