@@ -50,8 +50,8 @@ OBVIOUS = re.compile(
 )
 # The help of these options repeats a section of the manual, so the page links to that section.
 EXPLAINED = {
-    "mode": "See [Restore modes](reference.md#restore-modes).",
-    "format": "See [Formats and files](reference.md#formats-and-files).",
+    "mode": "See [Restore modes](restore-reference.md#restore-modes).",
+    "format": "See [Formats and files](restore-reference.md#formats-and-files).",
     "as_table": "See [Keep newer rows](restore.md#keep-newer-rows).",
     "advance_sequences": "See [IDs that were already issued](restore.md#ids-that-were-already-issued).",
     "missing_roles": "See [Roles on another server](roles.md#create-the-missing-roles).",

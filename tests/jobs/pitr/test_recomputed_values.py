@@ -44,7 +44,7 @@ def test_recovery_computes_values_again_and_recover_server_keeps_them(
             assert query(VALUES) == [[2, 20, 20]]
 
 
-@pytest.mark.parametrize("page", ["recovery-reference.md", "reference.md"])
+@pytest.mark.parametrize("page", ["recovery-reference.md", "restore-reference.md"])
 def test_manual_says_that_values_are_computed_again(page):
     text = " ".join((DOCS / page).read_text().split())
     assert "computes materialized views and generated columns again" in text
