@@ -38,7 +38,7 @@ def _database() -> dict[str, Any]:
     }
 
 
-DATABASES = {"default": _database() | {"ENGINE": "pgbr.database"}}
+DATABASES: dict[str, dict[str, Any]] = {"default": _database() | {"ENGINE": "pgbr.database"}}
 DATABASES["default"]["OPTIONS"] = {
     # Detect a half-open connection within a minute, and stay compatible with poolers in transaction mode.
     "connect_timeout": 10,

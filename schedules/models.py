@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from django.conf import settings
 from django.core.validators import MinValueValidator
 from django.db import models
@@ -34,7 +36,7 @@ class Keeping(models.Model):
         abstract = True
 
 
-class RefreshAddressField(models.TextField):  # type: ignore[type-arg]
+class RefreshAddressField(models.TextField):
     """A refresh target's address, which is stored with a prefix.
 
     A worker of 1.5.0 checks no risks. To it, the target seems to have moved, so it fails the refresh.
@@ -45,7 +47,7 @@ class RefreshAddressField(models.TextField):  # type: ignore[type-arg]
     def from_db_value(self, value: str | None, *_: object) -> str | None:
         return value and value.removeprefix(self.PREFIX)
 
-    def get_prep_value(self, value: str | None) -> str | None:
+    def get_prep_value(self, value: Any) -> Any:
         return value and self.PREFIX + value
 
 

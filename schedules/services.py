@@ -107,7 +107,9 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"There is no database named {database.name!r}.")
     require_visible_target(plan.refresh_target, by)
-    columns = validate(plan, database) | {"refresh_after": Now() if plan.refresh_target else None}
+    columns: dict[str, Any] = validate(plan, database) | {
+        "refresh_after": Now() if plan.refresh_target else None
+    }
     schedule = Schedule(user=database.user, database=database, **columns, next_run_at=_next_run_time(columns))
     try:
         with transaction.atomic():

@@ -109,7 +109,7 @@ def delete_backup(request: HttpRequest, id: UUID, query: Query[DeleteBackupQuery
     user = caller(request)
     backup = find_backup(user, id)
     require_confirmation(query.confirm, backup.database_name)
-    gone = _describe(backup) | {"storages": [], "download_url": None, "deleted": True}
+    gone: dict[str, Any] = _describe(backup) | {"storages": [], "download_url": None, "deleted": True}
     if query.permanent:
         trash.delete_permanently(backup, by=user)
     else:

@@ -65,7 +65,7 @@ class ApplyReport:
     warnings: list[str] = field(default_factory=list)
 
     def as_dict(self) -> dict[str, Any]:
-        found = asdict(self) | {"changed": bool(self.changes), "errors": []}
+        found: dict[str, Any] = asdict(self) | {"changed": bool(self.changes), "errors": []}
         for copy in found["expiring"]:
             copy.update(
                 {name: copy[name] and copy[name].isoformat() for name in ("taken_at", "delete_after")}

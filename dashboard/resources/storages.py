@@ -8,7 +8,7 @@ from typing import Any, Literal
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import BigIntegerField, OuterRef, QuerySet, Subquery, Sum, Value
-from django.db.models.expressions import Combinable
+from django.db.models.expressions import CombinedExpression
 from django.db.models.functions import Coalesce
 from pydantic import BaseModel, Field
 
@@ -256,7 +256,9 @@ def _with_status(rows: QuerySet[Storage], user: User) -> QuerySet[Storage]:
     copies = BackupCopy.objects.filter(storage=OuterRef("pk"), state__in=[CopyState.GOOD, CopyState.DELETING])
     if not sees_all_users(user):
         copies = copies.filter(backup__user_id=user.pk)
-    stored: Combinable = Subquery(copies.values("storage").annotate(total=Sum("size")).values("total"))
+    stored: Subquery | CombinedExpression = Subquery(
+        copies.values("storage").annotate(total=Sum("size")).values("total")
+    )
     if user.is_superuser:
         wal = WalFile.objects.filter(server__storage=OuterRef("pk")).exclude(delete_after=MISSING)
         wal_bytes = Subquery(wal.values("server__storage").annotate(total=Sum("size")).values("total"))

@@ -158,7 +158,7 @@ def _request_for(
     with as_job_failure(control):
         seal_to = age.parse_public_keys("\n".join([*order.seal_to, storage.seal_to]))
     started_at = control.retry_on_outage(partial(_restart, job)) if choice.delayed else order.started_at
-    changes = {"storage": storage, "seal_to": seal_to, "started_at": started_at}
+    changes: dict[str, Any] = {"storage": storage, "seal_to": seal_to, "started_at": started_at}
     return BackupRequest(**vars(order) | changes, store=store, choice=choice)
 
 

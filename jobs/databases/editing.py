@@ -108,7 +108,7 @@ class DatabaseChange:
         self.database = _row_to_add(database, given) if self.is_new else database
         self.by = by
         self.errors: dict[str, InvalidValue] = {}
-        self.before = public_settings(self.database) | dict.fromkeys(SECRETS)
+        self.before: dict[str, Any] = public_settings(self.database) | dict.fromkeys(SECRETS)
         for name in SECRETS:
             with suppress(CannotDecrypt):  # It stays None, and can be replaced.
                 self.before[name] = read_secret(self.database, name)

@@ -176,7 +176,7 @@ def _delete_rows(user: User) -> AccountDeletionPreview:
     delete_in_batches(IdempotencyKey.objects.filter(user=user))
     Upload.objects.filter(user=user).update(state=CopyState.DELETING, keep_until=Now(), name="wiped")
     _delete_storages(user)
-    detail = found.as_detail() | _leftovers_detail(user, found)
+    detail: dict[str, Any] = found.as_detail() | _leftovers_detail(user, found)
     delete_in_batches(ActivityEvent.objects.filter(owner=user))
     record_event("wipe", "account", user.get_username(), by=user, owner_id=user.pk, **detail)
     NotificationTarget.objects.filter(user=user).delete()  # The entry above notifies them.

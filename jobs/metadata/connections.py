@@ -86,7 +86,7 @@ def _close_if_stale(wrapper: BaseDatabaseWrapper) -> None:
     wrapper.close_if_unusable_or_obsolete()
     now = time.monotonic()
     known_alive = wrapper in _last_used and now - _last_used[wrapper] < PROBE_AFTER_SECONDS
-    wrapper.health_check_done = known_alive  # type: ignore[attr-defined]  # missing from the stubs
+    wrapper.health_check_done = known_alive
     _last_used[wrapper] = now
 
 

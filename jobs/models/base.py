@@ -17,7 +17,7 @@ class Queue(models.TextChoices):
     MIGRATION = "migration"
 
 
-class KindField(models.Field):  # type: ignore[type-arg]
+class KindField(models.Field):
     """The column that stores a job's `JobKind`.
 
     A trigger fills it in for a row that is written without one, as by a worker of 1.5.0 (see migration 0063).
@@ -31,7 +31,7 @@ class KindField(models.Field):  # type: ignore[type-arg]
     def from_db_value(self, value: str | None, *_: object) -> JobKind | None:
         return None if value is None else stored_kind(value)
 
-    def get_prep_value(self, value: JobKind | str | None) -> str | None:
+    def get_prep_value(self, value: object) -> str | None:
         return None if value is None else str(value)
 
 

@@ -102,7 +102,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
     owner = None if job.kind.pitr else job.user_id  # Only superusers may know about PITR.
 
     def event(kind: EventKind, thread: UUID, title: str) -> Event:
-        message = Message(**(facts | {"title": title}))
+        message = Message(**facts, title=title)
         return Event(job.id, thread, kind, job.completed_at, owner, message, about)
 
     description = _describe_job(job)

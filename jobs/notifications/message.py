@@ -61,7 +61,8 @@ class Message:
         """
         stored = value if isinstance(value, dict) else {}
         known = {name: stored[name] for name in cls.__dataclass_fields__ if name in stored}
-        return cls(**({"title": "pgbr"} | known))
+        known.setdefault("title", "pgbr")
+        return cls(**known)
 
 
 def format_title(message: Message) -> str:

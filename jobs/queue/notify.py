@@ -11,6 +11,7 @@ import selectors
 import threading
 import time
 from collections.abc import Callable
+from typing import Any
 from uuid import UUID
 
 import psycopg
@@ -61,7 +62,7 @@ def _connect() -> BoundedConnection:
     parameters = connection.get_connection_params()
     if settings.DATABASE_DIRECT_URL:
         inherited = {name: parameters[name] for name in INHERITED_PARAMETERS if name in parameters}
-        direct = conninfo_to_dict(settings.DATABASE_DIRECT_URL)
+        direct: dict[str, Any] = conninfo_to_dict(settings.DATABASE_DIRECT_URL)
         return BoundedConnection.connect(**(inherited | direct), autocommit=True)
     django_only = {"cursor_factory", "context", "server_side_binding"}
     options = {key: value for key, value in parameters.items() if key not in django_only}

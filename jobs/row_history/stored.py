@@ -213,7 +213,9 @@ def _from_dict(values: dict[str, Any]) -> History:
     inserted = _entries_from_list(values.get("inserted", []), values["table"])
     gaps = []
     for gap in values["gaps"]:
-        gaps.append(Gap(**_with_times(gap, "start", "end") | {"tables": tuple(gap.get("tables", ()))}))
+        fields = _with_times(gap, "start", "end")
+        fields["tables"] = tuple(gap.get("tables", ()))
+        gaps.append(Gap(**fields))
     values = _with_times(values, "since", "until")
     return History(
         values["table"], values["since"], values["until"], entries, gaps, values["notes"], inserted

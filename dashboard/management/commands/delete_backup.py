@@ -52,7 +52,7 @@ class Command(BackupCommand):
 
     def _delete_permanently(self, backup: BackupJob, user: User, options: Mapping[str, Any]) -> None:
         self.confirm(options, f"{describe_backup(backup)} will be deleted permanently", backup.database_name)
-        values = backup_as_dict(backup) | {"storages": []}
+        values: dict[str, Any] = backup_as_dict(backup) | {"storages": []}
         trash.delete_permanently(backup, by=user, seconds=deletion.ROUND_SECONDS)
         remaining = BackupJob.objects.filter(id=backup.id).first()
         if options["json"]:

@@ -20,14 +20,20 @@ def setting_text(model: type[Settings], name: str) -> dict[str, Any]:
 def setting_field(model: type[Settings], name: str, **overrides: Any) -> forms.Field:
     """Return an optional field with the default, limits, label and help of a switch, number or text."""
     declared = declaration(model, name)
-    shared = setting_text(model, name) | {"required": False, "initial": declared.get("default")}
+    shared: dict[str, Any] = setting_text(model, name) | {
+        "required": False,
+        "initial": declared.get("default"),
+    }
     if declared["type"] == "boolean":
         return forms.BooleanField(**shared | overrides)
     if declared["type"] in ("integer", "number"):
-        limits = {"min_value": declared.get("minimum"), "max_value": declared.get("maximum")}
+        limits: dict[str, Any] = {"min_value": declared.get("minimum"), "max_value": declared.get("maximum")}
         field = forms.IntegerField if declared["type"] == "integer" else forms.FloatField
         return field(**shared | limits | overrides)
-    line = {"max_length": declared.get("maxLength"), "widget": forms.TextInput(NO_AUTOFILL_ATTRS)}
+    line: dict[str, Any] = {
+        "max_length": declared.get("maxLength"),
+        "widget": forms.TextInput(NO_AUTOFILL_ATTRS),
+    }
     return forms.CharField(**shared | line | overrides)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
+from typing import Any
 from uuid import UUID
 
 from django.contrib import admin, messages
@@ -112,7 +113,7 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
             messages.error(request, with_labels(str(error), "repair"))
     jobs = admin.site.get_model_admin(RestoreJob)
     assert isinstance(jobs, OwnedAdmin)  # noqa: S101
-    context = jobs.detail_context(request, row) | {"key_form": form, "wrong": wrong}
+    context: dict[str, Any] = jobs.detail_context(request, row) | {"key_form": form, "wrong": wrong}
     return render_site_page(request, "repair/job.html", invalid=form.is_bound, **context)
 
 
@@ -138,7 +139,8 @@ def rows_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
     form = OptionalKeyForm(request, request.POST or None)
     if request.POST.get("step") == "preview" and form.is_valid():
         try:
-            policy = Policy.from_dict(row.repair_record.options).as_dict() | {"leave_out": choice.left_out}
+            policy = Policy.from_dict(row.repair_record.options).as_dict()
+            policy["leave_out"] = choice.left_out
             choices = read_repair_choices(preview=True, keys=form.cleaned_data["private_key"], **policy)
             order = build_apply(row, choices, by=by, replaces_policy=True)
             return _enqueue(request, check_order(order, by=by))

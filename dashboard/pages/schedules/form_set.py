@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from django import forms
 from django.contrib.auth.models import User
@@ -242,7 +242,7 @@ class FormFactory:
             timing=TimingForm(**given("timing")),
             run_options=RunOptionsForm(new=self.schedule is None, **given("run_options")),
             options=ScheduleDumpForm(**given("options")),
-            rows=cast(BaseTargetFormSet, TargetFormSet(prefix=PREFIX, form_kwargs=extra, **given("rows"))),
+            rows=TargetFormSet(prefix=PREFIX, form_kwargs=extra, **given("rows")),
             retention=ScheduleRetentionForm(**given("retention")),
             drills=DrillForm(**given("drills")),
             refresh=RefreshForm(self.by, self.databases, **given("refresh")),

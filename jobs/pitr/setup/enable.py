@@ -326,7 +326,7 @@ def _start(server: PitrServer, database: Database, facts: SourceFacts, by: User)
 def _insert(server: PitrServer, by: User) -> tuple[PitrServer, bool]:
     """Save the row and return it with True, or return the row that a concurrent request has enabled."""
     fetch_rows("SELECT pg_advisory_xact_lock(%(key)s)", {"key": LOCK_KEY})
-    database = Database.objects.select_for_update(no_key=True).filter(pk__in=[server.database_id]).first()
+    database = Database.objects.select_for_update(no_key=True).filter(Q(pk=server.database_id)).first()
     if database is None:
         raise NotFound("The database was removed meanwhile.")
     if (other := server_for(database)) and other.enabled:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -112,7 +112,7 @@ class TableChanges:
 
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> TableChanges:
-        parsed = {
+        parsed: dict[str, Any] = {
             "key": tuple(values["key"]),
             "columns": [ChangedColumn(**column) for column in values["columns"]],
             "dropped": [DroppedColumn(**column) for column in values["dropped"]],
@@ -259,7 +259,7 @@ def _keys(stored: list[list[str]]) -> list[RelationKey]:
 
 
 def _positions(stored: list[dict[str, Any]]) -> list[SequencePosition]:
-    return [SequencePosition(**one | {"key": tuple(one["key"])}) for one in stored]
+    return [replace(SequencePosition(**one), key=tuple(one["key"])) for one in stored]
 
 
 def rows_file(folder: Path, index: int, side: Part) -> Path:

@@ -119,9 +119,11 @@ class Nearby:
 
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> Nearby:
-        related = [NearbyLine(**line) for line in values.get("related", [])]
-        others = [NearbyLine(**line) for line in values.get("others", [])]
-        return cls(**values | {"related": related, "others": others})
+        parsed: dict[str, Any] = {
+            "related": [NearbyLine(**line) for line in values.get("related", [])],
+            "others": [NearbyLine(**line) for line in values.get("others", [])],
+        }
+        return cls(**values | parsed)
 
     def for_columns(self, reverted: Set[str]) -> Nearby:
         """Return it for a selection of columns. What others did to the remaining ones is not alike."""

@@ -105,7 +105,8 @@ class RowList:
 
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> RowList:
-        return cls(**values | {"rows": [ListedRow(**row) for row in values["rows"]]})
+        parsed: dict[str, Any] = {"rows": [ListedRow(**row) for row in values["rows"]]}
+        return cls(**values | parsed)
 
 
 def transactions_among(ids: Iterable[str]) -> list[str]:

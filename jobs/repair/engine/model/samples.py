@@ -36,8 +36,8 @@ class Sample:
 
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> Sample:
-        parts = [ValuePart(**part) for part in values.get("parts", ())]
-        return cls(**values | {"parts": parts})
+        parsed: dict[str, Any] = {"parts": [ValuePart(**part) for part in values.get("parts", ())]}
+        return cls(**values | parsed)
 
     def parts_of(self, column: str) -> list[ValuePart]:
         return [part for part in self.parts if part.column == column]
@@ -100,7 +100,8 @@ class Blocker:
 
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> Blocker:
-        return cls(**values | {"samples": list(map(Sample.from_dict, values["samples"]))})
+        parsed: dict[str, Any] = {"samples": list(map(Sample.from_dict, values["samples"]))}
+        return cls(**values | parsed)
 
     def as_dict(self) -> dict[str, Any]:
         values = asdict(replace(self, versions=[]))
