@@ -45,7 +45,9 @@ class Instance:
     def start(self, *arguments: str, **streams: Any) -> subprocess.Popen[str]:
         environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
         environment |= {"PGBR_HOME": str(self.home), "PYTHONPATH": str(self.checkout), **self.variables}
-        argv = [sys.executable, "manage.py", *arguments]
+        # Another release needs its own libraries, which `make setup` installs in its checkout.
+        python = sys.executable if self.checkout == CHECKOUT else str(self.checkout / ".venv/bin/python")
+        argv = [python, "manage.py", *arguments]
         return subprocess.Popen(argv, cwd=self.checkout, env=environment, text=True, **streams)
 
     def protect(self, url: str, *options: str) -> dict[str, Any]:

@@ -1,12 +1,29 @@
 """Earlier releases of pgbr, and empty databases for their tables."""
 
+import fcntl
+import re
 import subprocess
+import sys
 import uuid
 
 import psycopg
 import pytest
 
+from tests import servers
 from tests.workers import CHECKOUT, database_url, drop_own_database
+
+
+def _pinned_django(checkout):
+    """Return the package of the Django that a release pins, because its checks fail with a later one."""
+    (pin,) = re.findall(r"^Django==\S+", (checkout / "requirements.txt").read_text(), re.MULTILINE)
+    folder = servers.cache() / pin.replace("==", "-")
+    with open(f"{folder}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "installed").exists():
+            options = ["--quiet", "--no-deps", "--upgrade", "--target", folder]
+            subprocess.run([sys.executable, "-m", "pip", "install", *options, pin], check=True)
+            (folder / "installed").touch()
+    return folder / "django"
 
 
 @pytest.fixture
@@ -20,6 +37,7 @@ def check_out(tmp_path):
             pytest.skip(f"This checkout lacks the commit {release}.")
         (folder := tmp_path / release).mkdir()
         subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
+        (folder / "django").symlink_to(_pinned_django(folder))  # manage.py finds it before the installed one.
         return folder
 
     return unpack
