@@ -8,6 +8,7 @@ directives are ignored.
 from __future__ import annotations
 
 import configparser
+import ctypes
 import os
 import select
 import shlex
@@ -19,6 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
+SYS_PIDFD_OPEN = 434
 START_SECONDS = 90  # systemd's DefaultTimeoutStartSec
 
 
@@ -88,13 +90,22 @@ def start(unit: Unit) -> None:
         notified.wait()
 
 
+def pidfd_open(pid: int) -> int:
+    """Stand in for `os.pidfd_open`, which portable builds of Python lack."""
+    descriptor = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
 def stop(unit: Unit) -> None:
     """Stop the service and wait until it has exited."""
     written = unit.path.with_suffix(".pid")
     with suppress(FileNotFoundError, ProcessLookupError):
-        keeper = os.pidfd_open(int(written.read_text()))
+        pid = int(written.read_text())
+        keeper = pidfd_open(pid)
         written.unlink()
-        signal.pidfd_send_signal(keeper, signal.SIGTERM)
+        os.kill(pid, signal.SIGTERM)
         select.select([keeper], [], [])
 
 
@@ -108,7 +119,7 @@ def keep(unit: Unit, told_at: str) -> None:
     told.register(reading, select.POLLIN)
     while True:
         service = unit.launch("ExecStart", NOTIFY_SOCKET=told_at)
-        ended = os.pidfd_open(service.pid)
+        ended = pidfd_open(service.pid)
         told.register(ended, select.POLLIN)
         if reading in dict(told.poll()):
             break

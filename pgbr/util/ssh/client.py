@@ -5,6 +5,7 @@ The client reads no configuration, key or agent of the account that runs pgbr.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import re
 import tempfile
@@ -27,6 +28,7 @@ from pgbr.util.ssh.host_keys import (
 )
 from pgbr.util.ssh.keys import normalize_private_key
 
+MFD_CLOEXEC = 1
 ENVIRONMENT = MappingProxyType({"PATH": os.defpath, "LC_ALL": "C", "SHELL": "/bin/sh"})
 HOST_ALIAS = "pgbr"
 OPTIONS = (
@@ -119,7 +121,7 @@ def secret_file(text: str) -> Iterator[str]:
     descriptors that it inherits, so the path leads through this process's entry in /proc.
     """
     if descriptors := _own_descriptors():
-        with os.fdopen(os.memfd_create("pgbr-ssh"), "w") as memory:
+        with os.fdopen(_create_memory_file(), "w") as memory:
             os.fchmod(memory.fileno(), 0o600)
             memory.write(text)
             memory.flush()
@@ -131,10 +133,18 @@ def secret_file(text: str) -> Iterator[str]:
             yield file.name
 
 
+def _create_memory_file() -> int:
+    """Return its descriptor. Portable builds of Python, such as conda-forge's, lack `os.memfd_create`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"pgbr-ssh", MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
 def _own_descriptors() -> Path | None:
     """Return this process's /proc/PID/fd if its children can read it, which a change of user prevents."""
     with suppress(OSError):
         directory = Path("/proc/self/fd").resolve()
-        if hasattr(os, "memfd_create") and directory.stat().st_uid == os.geteuid():
+        if directory.stat().st_uid == os.geteuid():
             return directory
     return None
