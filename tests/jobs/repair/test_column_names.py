@@ -40,7 +40,8 @@ def test_no_name_of_a_column_matters(repairs):
     shop.run(
         "UPDATE users SET is_deleted = true WHERE id IN (1, 3); UPDATE users SET credit = 11 WHERE id = 2"
     )
-    last = shop.commit("""UPDATE users SET credit = credit + 10; INSERT INTO users DEFAULT VALUES;
+    last = shop.commit("""UPDATE users SET credit = credit + 10;
+        INSERT INTO users (is_deleted) VALUES (false);
         DELETE FROM visits WHERE id = 3; DELETE FROM users WHERE id IN (3, 5)""")
     shop.run("ALTER SEQUENCE users_id_seq RESTART 5; INSERT INTO users (credit) VALUES (7)")
     users = "SELECT credit FROM users ORDER BY id"
