@@ -31,6 +31,7 @@
 # lz4 has no wheel for Python 3.15 yet, so the version in .python-version is preferred.
 PYTHON_VERSION := $(file < .python-version)
 PYTHON ?= $(or $(shell command -v python$(PYTHON_VERSION)),python3)
+IS_CURRENT := import sys; sys.exit(sys.version_info < (3, 14))
 PYTEST_ARGS ?=
 VENV := .venv
 PY := $(VENV)/bin/python
@@ -56,7 +57,7 @@ export TEST_SEED = $(SEED)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev lock run demo docs site test test-changed test-all test-costs test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major test-newest chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help current-python setup setup-dev lock run demo docs site test test-changed test-all test-costs test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major test-newest chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -66,7 +67,7 @@ help:
 
 # Created only if it is missing, so that upgrading the system's python3 does not rebuild it.
 $(PY):
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null || { \
+	@$(PYTHON) -c '$(IS_CURRENT)' 2>/dev/null || { \
 	  echo "pgbr needs Python 3.14 or newer; '$(PYTHON)' is $$($(PYTHON) --version 2>&1)." >&2; \
 	  echo "Specify another interpreter: make PYTHON=python3.14 ..." >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
@@ -75,12 +76,17 @@ $(PY):
 	@echo "Setting up $(VENV)"
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); exit 1; }
 
-$(VENV)/installed: requirements.txt | $(PY)
+# A checkout of an earlier release can have an environment with an older Python.
+current-python: | $(PY)
+	@$(PY) -c '$(IS_CURRENT)' || { \
+	  echo "pgbr needs Python 3.14 or newer. Delete $(VENV), which has an older one, and run make again." >&2; exit 1; }
+
+$(VENV)/installed: requirements.txt | current-python
 	@echo "Installing packages"
 	@$(PIP) -r requirements.txt
 	@touch $@
 
-$(VENV)/installed-dev: requirements-dev.txt requirements-extra.txt requirements.txt | $(PY)
+$(VENV)/installed-dev: requirements-dev.txt requirements-extra.txt requirements.txt | current-python
 	@echo "Installing packages for tests and checks"
 	@$(PIP) -r requirements-dev.txt
 	@touch $(VENV)/installed $@
