@@ -10,7 +10,7 @@ from jobs.catalog import deletion
 from schedules.cron import CronError
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
-from schedules.prune.preview import decide_for_storage, good_schedule_copies, storage_ids_with_copies
+from schedules.prune.preview import good_schedule_copies, plan_retention, storage_ids_with_copies
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ def expiring_copies(schedule: Schedule) -> list[ExpiringCopy]:
     expired = {
         (backup_id, storage_id)
         for storage_id in storage_ids_with_copies(schedule.id)
-        for backup_id in decide_for_storage(schedule.id, storage_id, policies).delete
+        for backup_id in plan_retention(schedule.id, storage_id, policies).decision.delete
     }
     copies = good_schedule_copies(schedule.id).filter(backup__pinned=False)
     columns = copies.annotate(moment=deletion.retention_time("backup__")).values_list(

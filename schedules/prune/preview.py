@@ -1,7 +1,8 @@
 """Read-only queries for what retention would keep and delete.
 
 The candidates in a storage are the good copies of the schedule's completed backups, except those that are in
-the trash or already scheduled for deletion.
+the trash or already scheduled for deletion. Pruning, saving a policy and both of their previews all follow
+`plan_retention`.
 """
 
 from __future__ import annotations
@@ -37,13 +38,15 @@ MAX_COPY_WAIT = timedelta(days=7)
 class CopyOutcome:
     """The retention outcome for a backup's copy in one storage.
 
-    `reasons` explains why it is kept, and is "" if it would be deleted.
+    `reasons` explains why it is kept, and is "" if it would be deleted. `to_trash` means that the deletion
+    follows a grace period in the trash.
     """
 
     backup: BackupJob
     storage: Storage
     reasons: str
     delete: bool
+    to_trash: bool = False
 
     @property
     def taken_at(self) -> datetime:
@@ -51,24 +54,67 @@ class CopyOutcome:
         return self.backup.slot or self.backup.started_at or self.backup.created_at
 
 
+@dataclass(frozen=True)
+class RetentionPlan:
+    """What retention does now in one storage, by backup id.
+
+    `revived` are copies in the trash that the policy needs again. `to_trash` are those of `decision.delete`
+    that get a grace period.
+    """
+
+    decision: RetentionDecision
+    revived: set[UUID]
+    to_trash: set[UUID]
+
+
+def plan_retention(
+    schedule_id: UUID, storage_id: UUID, policies: StoragePolicies, previous: StoragePolicies | None = None
+) -> RetentionPlan:
+    """Decide what happens to a schedule's copies in one storage, without changing anything.
+
+    If the policies are being changed, `previous` has those that they replace.
+    """
+    good = good_schedule_copies(schedule_id).filter(storage_id=storage_id)
+    revived = set(good.exclude(delete_after=None).values_list("backup_id", flat=True))
+    if revived:
+        revived.intersection_update(decide_for_storage(schedule_id, storage_id, policies, good).keep)
+    copies = good.filter(Q(delete_after=None) | Q(backup_id__in=revived))
+    decision = decide_for_storage(schedule_id, storage_id, policies, copies)
+    expired = set(decision.delete)
+    if not expired:
+        return RetentionPlan(decision, revived, set())
+    to_trash = expired & _kept_without_extra_runs(schedule_id, storage_id, policies, copies)
+    to_trash -= needed_as_source(to_trash)
+    if previous is not None:
+        to_trash |= expired - set(decide_for_storage(schedule_id, storage_id, previous, copies).delete)
+    return RetentionPlan(decision, revived, to_trash)
+
+
 def preview_pruning(
-    schedule: Schedule, policy: Policy, targets: Sequence[Target] | None = None
+    schedule: Schedule,
+    policy: Policy,
+    targets: Sequence[Target] | None = None,
+    *,
+    previous: StoragePolicies | None = None,
 ) -> list[CopyOutcome]:
     """Return what retention would keep and delete now, newest first within each storage.
 
-    If `targets` is None, the saved storages are used. Raises `CronError` if the schedule's time zone is
-    unknown.
+    Copies that stay in the trash are left out. If `targets` is None, the saved storages are used. With
+    `previous`, the result is that of saving the policy in their place. Raises `CronError` if the schedule's
+    time zone is unknown.
     """
     policies = StoragePolicies.of(schedule, policy, targets)
-    copies = candidate_copies(schedule.id).select_related("backup", "storage")
+    copies = good_schedule_copies(schedule.id).select_related("backup", "storage")
     by_storage: dict[UUID, dict[UUID, BackupCopy]] = {}
     for copy in copies.defer("backup__log", "backup__manifest").order_by("storage__name", "storage_id"):
         by_storage.setdefault(copy.storage_id, {})[copy.backup_id] = copy
-    return [
-        outcome
-        for storage_id, found in by_storage.items()
-        for outcome in _outcomes(found, decide_for_storage(schedule.id, storage_id, policies))
-    ]
+    outcomes: list[CopyOutcome] = []
+    for storage_id, found in by_storage.items():
+        plan = plan_retention(schedule.id, storage_id, policies, previous)
+        due = copies_past_grace().filter(backup__schedule_id=schedule.id, storage_id=storage_id)
+        due = due.exclude(backup_id__in=plan.revived).order_by(deletion.retention_time("backup__").desc())
+        outcomes += _outcomes(found, plan, list(due.values_list("backup_id", flat=True)))
+    return outcomes
 
 
 def schedule_copies(schedule_id: UUID | OuterRef) -> QuerySet[BackupCopy]:
@@ -92,6 +138,17 @@ def good_schedule_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
 
 def candidate_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
     return good_schedule_copies(schedule_id).filter(delete_after=None)
+
+
+def copies_past_grace() -> QuerySet[BackupCopy]:
+    """Return the good backup copies whose deletion was postponed by a policy change and is now due."""
+    return BackupCopy.objects.filter(
+        deletion.due_filter(),
+        not_lost(),
+        delete_after__lte=Now(),
+        state=CopyState.GOOD,
+        backup__trashed_at=None,
+    )
 
 
 def storage_ids_with_copies(schedule_id: UUID) -> list[UUID]:
@@ -120,7 +177,9 @@ def decide_for_storage(
     return apply_policy(candidates, policies.for_storage(storage_id), at or timezone.now(), policies.zone)
 
 
-def kept_without_extra_runs(schedule_id: UUID, storage_id: UUID, policies: StoragePolicies) -> set[UUID]:
+def _kept_without_extra_runs(
+    schedule_id: UUID, storage_id: UUID, policies: StoragePolicies, copies: QuerySet[BackupCopy]
+) -> set[UUID]:
     """Return the backups in a storage that the policy would keep if the latest extra runs had not happened.
 
     People start extra runs after an accident, so a displaced backup may be the last good one. Runs from
@@ -130,7 +189,7 @@ def kept_without_extra_runs(schedule_id: UUID, storage_id: UUID, policies: Stora
     extra_runs = _extra_runs(schedule_id, since=now - timedelta(days=settings.TRASH_DAYS))
     if not extra_runs:
         return set()
-    candidates = _candidates(candidate_copies(schedule_id).filter(storage_id=storage_id), policies)
+    candidates = _candidates(copies, policies)
     kept: set[UUID] = set()
     for run in candidates:
         if run.id in extra_runs:
@@ -200,11 +259,19 @@ def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
     return needed - {row["backup_id"] for row in stored.annotate(count=Count("id")).filter(count__gt=1)}
 
 
-def _outcomes(copies: dict[UUID, BackupCopy], decision: RetentionDecision) -> Iterator[CopyOutcome]:
-    needed, copy_sources = deletion.needed_by_restores(decision.delete), needed_as_source(decision.delete)
-    for backup_id in [*decision.keep, *decision.delete]:
+def _outcomes(
+    copies: dict[UUID, BackupCopy], plan: RetentionPlan, past_grace: list[UUID]
+) -> Iterator[CopyOutcome]:
+    decision = plan.decision
+    expired = [*decision.delete, *past_grace]
+    needed, copy_sources = deletion.needed_by_restores(expired), needed_as_source(expired)
+    for backup_id in [*decision.keep, *expired]:
         copy = copies.get(backup_id)
         if copy is None:
+            continue
+        to_trash = backup_id in plan.to_trash
+        if to_trash and settings.TRASH_DAYS:  # Locks and jobs delay only the deletion that follows.
+            yield CopyOutcome(copy.backup, copy.storage, "", delete=True, to_trash=True)
             continue
         reasons = list(decision.keep.get(backup_id, []))
         if backup_id in needed:
@@ -213,7 +280,9 @@ def _outcomes(copies: dict[UUID, BackupCopy], decision: RetentionDecision) -> It
             reasons.append("not yet copied to another storage")
         if not reasons:
             reasons.extend(_deletion_delays(copy))
-        yield CopyOutcome(copy.backup, copy.storage, ", ".join(reasons), delete=not reasons)
+        yield CopyOutcome(
+            copy.backup, copy.storage, ", ".join(reasons), delete=not reasons, to_trash=to_trash
+        )
 
 
 def _deletion_delays(copy: BackupCopy) -> Iterator[str]:

@@ -32,12 +32,13 @@ from schedules.cron import CronError
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
 from schedules.prune.preview import (
+    RetentionPlan,
     candidate_copies,
-    decide_for_storage,
+    copies_past_grace,
     expired_copies,
     good_schedule_copies,
-    kept_without_extra_runs,
     needed_as_source,
+    plan_retention,
     schedule_copies,
     storage_ids_with_copies,
 )
@@ -122,21 +123,25 @@ def _mark_expired(schedule_id: UUID, storage_id: UUID) -> None:
     row = Schedule.objects.select_for_update(no_key=True).filter(id=schedule_id).first()
     if row is None:
         return
-    policies = StoragePolicies.of(row)
-    good = good_schedule_copies(row.id).filter(storage_id=storage_id)
-    postponed = good.exclude(delete_after=None)
-    if postponed.exists():  # The policy may need one again, as when it has since passed a drill.
-        kept = decide_for_storage(row.id, storage_id, policies, good).keep
-        postponed.filter(backup_id__in=kept).update(delete_after=None)
-    decided = decide_for_storage(row.id, storage_id, policies)
+    plan = plan_retention(row.id, storage_id, StoragePolicies.of(row))
+    _update_trash(row.id, storage_id, plan)
+    decided = plan.decision
     here = candidate_copies(row.id).filter(storage_id=storage_id)
     deletion.cancel_deletion(here.filter(next_attempt_at__isnull=False, backup_id__in=decided.keep))
-    if not decided.delete:
-        return
-    expired = set(decided.delete) - needed_as_source(decided.delete)
-    displaced = expired & kept_without_extra_runs(row.id, storage_id, policies)
-    here.filter(backup_id__in=displaced).update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
-    deletion.mark_expired(row.id, storage_id, expired - displaced)
+    if decided.delete:
+        expired = set(decided.delete) - needed_as_source(decided.delete)
+        deletion.mark_expired(row.id, storage_id, expired - plan.to_trash)
+
+
+def _update_trash(schedule_id: UUID, storage_id: UUID, plan: RetentionPlan) -> None:
+    """Take the copies that a plan needs out of the trash, and start the grace periods that it gives."""
+    good = good_schedule_copies(schedule_id).filter(storage_id=storage_id)
+    good.filter(backup_id__in=plan.revived).update(delete_after=None)
+    if settings.TRASH_DAYS:
+        chosen = good.filter(backup_id__in=plan.to_trash, backup__pinned=False)
+        # The state is tested on the row itself, so that a copy that is being deleted just now is skipped.
+        rows = BackupCopy.objects.filter(id__in=chosen.values("id"), state=CopyState.GOOD)
+        rows.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
 
 
 def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:
@@ -154,17 +159,6 @@ def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:
             marked = deletion.mark_expired(schedule_id, storage_id, [backup_id], given_up=True)
             if not marked and not deletion.needed_by_restores([backup_id]):
                 rows.filter(backup_id=backup_id).update(delete_after=None)
-
-
-def copies_past_grace() -> QuerySet[BackupCopy]:
-    """Return the good backup copies whose deletion was postponed by a policy change and is now due."""
-    return BackupCopy.objects.filter(
-        deletion.due_filter(),
-        not_lost(),
-        delete_after__lte=Now(),
-        state=CopyState.GOOD,
-        backup__trashed_at=None,
-    )
 
 
 def _keep_unscheduled_copies() -> None:
@@ -187,16 +181,7 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
     mine = BackupJob.objects.filter(schedule_id=schedule.id, status=Status.COMPLETED)
     list(deletion.in_lock_order(mine).values_list("id"))  # Lock the backups so that none is pinned meanwhile.
     for storage_id in storage_ids_with_copies(schedule.id):
-        kept = decide_for_storage(schedule.id, storage_id, new, good_schedule_copies(schedule.id)).keep
-        here = BackupCopy.objects.filter(storage_id=storage_id)
-        here.filter(backup_id__in=kept, delete_after__isnull=False).update(delete_after=None)
-        expired = set(decide_for_storage(schedule.id, storage_id, new).delete)
-        newly = expired - set(decide_for_storage(schedule.id, storage_id, old).delete)
-        if settings.TRASH_DAYS:
-            chosen = candidate_copies(schedule.id).filter(backup_id__in=newly, backup__pinned=False)
-            until = Now() + timedelta(days=settings.TRASH_DAYS)
-            good = here.filter(id__in=chosen.values("id"), state=CopyState.GOOD)
-            good.update(delete_after=until)
+        _update_trash(schedule.id, storage_id, plan_retention(schedule.id, storage_id, new, previous=old))
 
 
 def postpone_unpinned(backup: BackupJob) -> None:

@@ -108,5 +108,11 @@ def _cells(name: str, outcome: CopyOutcome) -> list[str]:
         str(outcome.backup.id),
         text.format_time(outcome.taken_at),
         text.format_size(outcome.backup.size),
-        "delete" if outcome.delete else f"keep: {text.printable(outcome.reasons)}",
+        _action(outcome),
     ]
+
+
+def _action(outcome: CopyOutcome) -> str:
+    if not outcome.delete:
+        return f"keep: {text.printable(outcome.reasons)}"
+    return "move to the trash" if outcome.to_trash else "delete"

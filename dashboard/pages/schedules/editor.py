@@ -38,10 +38,10 @@ from schedules.cron import CronError
 from schedules.cron.zones import zone_names
 from schedules.destructive import ExpiryCheck
 from schedules.models import Schedule
+from schedules.prune.policies import StoragePolicies
 from schedules.prune.preview import CopyOutcome, preview_pruning
 from schedules.refresh import rules
-from schedules.retention import Policy
-from schedules.spec import SETTINGS, Plan, targets_of
+from schedules.spec import SETTINGS, Plan
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class RetentionPreview:
     """The copies that an unsaved policy would delete or keep.
 
     `now` lists those that the saved policy also deletes, which cannot be undone. `later` lists those that
-    only the new policy deletes. `failure` explains why no preview is possible.
+    go to the trash first. `failure` explains why no preview is possible.
     """
 
     now: list[CopyOutcome] = field(default_factory=list)
@@ -70,15 +70,15 @@ def preview_retention(schedule: Schedule | None, parts: ScheduleForms) -> Retent
     try:
         edited = copy(schedule)
         edited.timezone = parts.timing.zone_or(schedule.timezone)
-        outcomes = preview_pruning(edited, parts.retention.policy(), parts.rows.targets())
-        saved = preview_pruning(schedule, Policy.of(schedule), targets_of(schedule))
+        edited.keep_proven = bool(parts.drills["keep_proven"].value())
+        saved = StoragePolicies.of(schedule)
+        outcomes = preview_pruning(edited, parts.retention.policy(), parts.rows.targets(), previous=saved)
     except CronError as error:
         return RetentionPreview(failure=f"The saved schedule is invalid: {error}")
-    expired = {(each.backup, each.storage) for each in saved if each.delete}
     deleted = [outcome for outcome in outcomes if outcome.delete]
     return RetentionPreview(
-        now=[each for each in deleted if (each.backup, each.storage) in expired],
-        later=[each for each in deleted if (each.backup, each.storage) not in expired],
+        now=[each for each in deleted if not each.to_trash],
+        later=[each for each in deleted if each.to_trash],
         kept=[outcome for outcome in outcomes if not outcome.delete],
         zone=edited.timezone,
         trash_days=settings.TRASH_DAYS,

@@ -195,3 +195,14 @@ def test_prune_preview_lists_deletions_and_reasons_to_keep_and_changes_nothing(f
     assert fates[0].reasons == "the newest successful backup, 1 of the last 1, newer than 3 days"
     assert fates[4].reasons == ""
     assert task.prune_schedule(schedule) == 0, "to look changes nothing"
+
+
+def test_prune_preview_lists_the_copies_whose_time_in_the_trash_has_ended(
+    five: Five, database: Database
+) -> None:
+    schedule, made = five
+    schedule = keep(schedule, database, policy=Policy(keep_last=3))
+    made[4].copies.update(delete_after=ago(days=1))
+    announced = {each.backup.id for each in preview_pruning(schedule, Policy.of(schedule)) if each.delete}
+    task.prune_schedule(schedule)
+    assert announced == {each.id for each in made} - remaining() == {made[4].id}

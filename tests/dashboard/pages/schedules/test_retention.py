@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from dashboard.pages.schedules import retention
 from jobs.models import BackupCopy, BackupJob
+from jobs.models.history import DrillOutcome
 from pgbr.util.text import parse_bytes
 from schedules.models import Schedule
 from schedules.retention import Policy
@@ -186,3 +187,42 @@ def test_retention_policy_is_described_in_plain_english() -> None:
     assert retention.describe_policy(Policy(keep_days=1, keep_daily=7)) == "the last 24 hours, 7 daily"
     full = Policy(keep_last=3, keep_days=2, keep_daily=7, keep_yearly=1, keep_bytes=5 * 10**10)
     assert retention.describe_policy(full) == "last 3, the last 2 days, 7 daily, 1 yearly, at most 50 GB"
+
+
+def previewed_and_saved(ada: Belongings, schedule: Schedule, **changed: Any) -> Any:
+    """Return the form's preview, after checking that Save moves exactly its `later` copies to the trash."""
+    url = step_of(schedule, "edit")
+    form = form_of(ada, url)
+    outside_trash = BackupJob.objects.filter(schedule_id=schedule.pk, copies__delete_after=None)
+    before = set(outside_trash.all())
+    preview = ada.client.post(PREVIEW, form.sent(**changed)).context["preview"]
+    assert ada.client.post(url, form.sent(**changed)).status_code == 302
+    after = set(outside_trash.all())
+    assert {each.backup for each in preview.later} == before - after
+    assert {each.backup for each in preview.kept} == after
+    return preview
+
+
+def test_retention_preview_counts_the_copies_that_save_takes_out_of_the_trash(ada: Belongings) -> None:
+    made = planned(ada, policy=Policy(keep_last=1, keep_yearly=2))
+    _, yesterday, old = history(made, ada, 3)
+    BackupJob.objects.filter(pk=old.pk).update(slot=timezone.now() - timedelta(days=400))
+    yesterday.copies.update(delete_after=timezone.now() + timedelta(days=7))
+    preview = previewed_and_saved(ada, made, keep_preset="custom", keep_last="2", keep_yearly=None)
+    assert [each.backup for each in preview.later] == [old]
+
+
+def test_retention_preview_follows_the_box_for_the_last_tested_backup(ada: Belongings) -> None:
+    made = planned(ada, policy=Policy(keep_last=1))
+    _, tested = history(made, ada, 2)
+    BackupJob.objects.filter(pk=tested.pk).update(proof=DrillOutcome.PASSED)
+    preview = previewed_and_saved(ada, made, keep_proven=None)
+    assert [each.backup for each in preview.later] == [tested]
+
+
+def test_retention_preview_does_not_keep_a_locked_copy_that_save_moves_to_the_trash(ada: Belongings) -> None:
+    made = planned(ada, policy=Policy(keep_last=2))
+    _, locked = history(made, ada, 2)
+    locked.copies.update(locked_until=timezone.now() + timedelta(days=1))
+    preview = previewed_and_saved(ada, made, keep_last="1")
+    assert [each.backup for each in preview.later] == [locked]
