@@ -137,6 +137,7 @@ MIDDLEWARE = [
     "dashboard.events.middleware.EventTokenMiddleware",
     "dashboard.middleware.TimeZoneMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
+    "dashboard.repeated_forms.RepeatedFormMiddleware",
     "allauth.account.middleware.AccountMiddleware",
     "axes.middleware.AxesMiddleware",
 ]

@@ -20,11 +20,11 @@ from django.db.models.functions import Now
 from jobs.access.audit import describe_changes, record_action
 from jobs.access.names import refuse_url_as_name
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, sees_all_users
-from jobs.backup.enqueue import primary_storage
+from jobs.backup.enqueue import primary_storage, rerun_unscheduled_backup
 from jobs.catalog.storages import is_disabled, require_destination
 from jobs.errors import EncryptionWouldEnd, InvalidValue
 from jobs.metadata.sql import fetch_rows
-from jobs.models import Database
+from jobs.models import BackupJob, Database
 from jobs.queue.cancel import cancel_reruns
 from jobs.risks.table import UNENCRYPTED
 from jobs.runtime.acceptance import accepted_risks
@@ -229,6 +229,12 @@ def run_now(schedule: Schedule, *, by: User) -> UUID:
     )
     record_action(by, "run", row, job=str(job_id))
     return job_id
+
+
+def rerun_backup(row: BackupJob, *, by: User) -> UUID:
+    """Enqueue a backup like an earlier one. If its schedule still exists, this is a run of that schedule."""
+    schedule = Schedule.objects.filter(id=row.schedule_id, database_id=row.database_id).first()
+    return run_now(schedule, by=by) if schedule else rerun_unscheduled_backup(row, by=by)
 
 
 def _protect_discovery(row: Schedule, by: User) -> None:

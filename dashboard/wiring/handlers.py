@@ -8,7 +8,6 @@ from typing import NamedTuple
 from uuid import UUID
 
 from jobs import kinds
-from jobs.backup.enqueue import rerun_backup
 from jobs.backup.processor import BackupProcessor
 from jobs.drill.enqueue import rerun_drill
 from jobs.drill.processor import DrillProcessor
@@ -34,6 +33,7 @@ from jobs.runtime.interface import JobFailed, Outcome
 from jobs.runtime.processor import Processor
 from schedules.refresh.enqueue import rerun_refresh
 from schedules.refresh.processor import RefreshProcessor
+from schedules.services import rerun_backup
 
 
 class Handler(NamedTuple):

@@ -159,7 +159,7 @@ def plan_backup(
     return QueuedJob(queue=Queue.BACKUP, kind=BACKUP, user_id=database.user_id, payload=payload, **columns)
 
 
-def rerun_backup(row: BackupJob, *, by: User) -> UUID:
+def rerun_unscheduled_backup(row: BackupJob, *, by: User) -> UUID:
     """Enqueue a backup with the settings of an earlier one. Raise `ServiceError`."""
     database = row.database
     if database is None:
