@@ -93,7 +93,8 @@ def parse_stored_history(name: str, content: bytes) -> tuple[int, str]:
         for ancestor, end in parse_history(text):
             last_ancestor = _integer(ancestor, last_ancestor + 1, timeline - 1)
             last_end = _integer(end, last_end, MAX_LSN)
-        if last_ancestor == 0 or len(content) > MAX_HISTORY_BYTES:
+        # A file with only a comment is what pgbr advises for a server that has lost its own.
+        if not text.strip() or len(content) > MAX_HISTORY_BYTES:
             raise ValueError("empty or too large")
     except (*MALFORMED, IndexError):
         raise InvalidManifest("it is not a valid timeline history file") from None

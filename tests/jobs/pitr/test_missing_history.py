@@ -2,11 +2,13 @@
 
 from datetime import UTC, datetime
 
+import psycopg
 import pytest
 
 from jobs.connections.conninfo import conninfo_for
 from jobs.databases.registration import register
-from jobs.models import PitrServer
+from jobs.models import BackupJob, PitrServer, WalTimeline
+from jobs.pitr.importing.importer import import_servers
 from jobs.pitr.wal.continuity import why_not_continued
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.client.errors import QueryFailed
@@ -15,6 +17,8 @@ from tests import servers
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.into_service import as_owner, recovered, shell
+from tests.jobs.pitr.recovering import complete_queued
+from tests.jobs.pitr.stored import folder_storage
 from tests.jobs.pitr.streamed import run
 from tests.jobs.pitr.streaming import protect, streaming, wait_until_stored
 from tests.waiting import until
@@ -49,6 +53,30 @@ def test_advice_for_a_missing_history_file_leads_to_a_recovery(make_source, supe
         end = live.catch_up()
     with recovered(call, source, end) as ask:
         assert ask("SELECT id FROM orders ORDER BY id") == [1, 2]
+
+
+def test_the_advised_history_file_is_imported_and_recovered(make_source, superuser, tmp_path, call):
+    source = make_source(17)
+    promote(source)
+    run(source, "CREATE TABLE orders AS SELECT 1 AS id")
+    database = register(superuser, "shop", source.url("shop"), by=superuser)
+    lose_history_and_follow_advice(source, database, tmp_path)
+    server = protect(database, superuser, storage=folder_storage(tmp_path / "storage"))
+    with streaming(server) as live:
+        run(source, "INSERT INTO orders VALUES (2)")
+        live.catch_up()
+    BackupJob.objects.all().delete()
+    PitrServer.objects.all().delete()
+
+    (imported,) = import_servers(server.storage, by=superuser).servers
+
+    at = windows_of(imported.server)[-1].end.isoformat()
+    said = call("enqueue_recovery", "shop", "--at", at, "--into", "shop", "--as", "back", "--no-owner")
+    assert said.code == 0, said.err
+    complete_queued()
+    with psycopg.connect(source.superuser_url("back")) as conn:
+        assert conn.execute("SELECT id FROM orders ORDER BY id").fetchall() == [(1,), (2,)]
+    assert WalTimeline.objects.get().history == "# unknown\n"
 
 
 @pytest.mark.parametrize("stored_timeline", [1, 2])
