@@ -13,7 +13,16 @@ from pgbr.postgres.client.errors import UnknownContent
 from tests import servers
 from tests.jobs.backup.restore_tools import toolset
 from tests.jobs.restore.conftest import Failing, Restores, completed, number
-from tests.pgbr.postgres.dumpfiles.normalize.texts import BOM, FILLER, copy, crlf, dump, inserts, inspect
+from tests.pgbr.postgres.dumpfiles.normalize.texts import (
+    BOM,
+    FILLER,
+    TABLE,
+    copy,
+    crlf,
+    dump,
+    inserts,
+    inspect,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -73,3 +82,12 @@ def test_encoding_problems_late_in_a_script_become_restore_warnings(restores: Re
 def test_script_ending_in_a_pg_dump_error_fails_and_leaves_the_target_unchanged(failing: Failing) -> None:
     content = dump(FILLER).partition("\\.")[0] + "pg_dump: error: query failed\n"
     failing.take(failing.restores.upload(content.encode()), "replace", {}, "pg_dump: error: query failed")
+
+
+def test_values_before_and_after_a_late_lf_in_a_crlf_script_are_restored_alike(restores: Restores) -> None:
+    server, name = servers.get(17), restores.name()
+    script = crlf((TABLE + inserts("a\nb") + FILLER + inserts("bare\nLF", "a\nb")).encode())
+    upload = restores.upload(script.replace(b"bare\r\n", b"bare\n"))
+    row = completed(restores.take(restores.at(server, name), upload, "new", name))
+    assert number(server, name, r"SELECT count(*) FROM notes WHERE body = E'a\nb'") == 2
+    assert "mixed" not in " ".join(row.warnings)

@@ -29,7 +29,7 @@ _DECODED_BINARY = re.compile(rb"\xef\xbf\xbd|\xe2[\x94-\x96]")
 class LineEndings(Layer):
     """A conversion of a script's line `ending` to LF.
 
-    It stops at the first line that ends otherwise, where a file with other line endings was appended.
+    The start of the file decides, and the conversion covers all of it, so that equal values stay equal.
     """
 
     ending: bytes
@@ -38,13 +38,8 @@ class LineEndings(Layer):
         if self.ending == b"\r":
             yield from (chunk.replace(b"\r", b"\n") for chunk in chunks)
             return
-        blocks = line_blocks(chunks)
-        for block in blocks:
-            end = _converted_length(block, self.ending)
-            yield block[:end].replace(self.ending, b"\n") + block[end:]
-            if end < len(block):
-                break
-        yield from blocks
+        for block in line_blocks(chunks):
+            yield block.replace(self.ending, b"\n")
 
     @property
     def _name(self) -> str:

@@ -69,6 +69,7 @@ class _Review:
     def __init__(self, layers: Sequence[Layer], warn: Callable[[str], None]) -> None:
         kinds = {type(layer) for layer in layers}
         self._from_windows = bool(kinds & {SavedAsUnicode, LineEndings})
+        self._is_converted = LineEndings in kinds
         self._has_stderr = TerminalOutput in kinds
         self._on_warning = warn
         self._warned: set[str] = set()
@@ -82,7 +83,8 @@ class _Review:
         if not self._started:
             self._started, self.from_pg_dump = True, bool(DUMP_HEADER.search(block))
         self._check_messages(line, block)
-        self._check_line_endings(line, block)
+        if not self._is_converted:
+            self._check_line_endings(line, block)
         self._check_encoding(line, block)
 
     def _warn(self, kind: str, line: int, text: str) -> None:

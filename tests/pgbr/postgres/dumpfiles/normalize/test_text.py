@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+from collections.abc import Callable
 
 import pytest
 
@@ -47,6 +48,7 @@ SAVED = {
     "LATIN1 saved with a BOM": (BOM + dump(BODY, "LATIN1").encode(), "LATIN1"),
     "WIN1251 saved as UTF-16": (dump(BODY, "WIN1251").encode("utf-16"), "WIN1251"),
     "CRLF": (crlf(PLAIN), "CRLF"),
+    "one LF in a CRLF dump": (crlf(PLAIN).replace(b"\r\nCOPY", b"\nCOPY"), "CRLF"),
     "CRLF twice": (crlf(crlf(PLAIN)), "CRCRLF"),
     "CR": (PLAIN.replace(b"\n", b"\r"), "CR line endings"),
     "a warning": (WARNING + PLAIN, "circular foreign-key"),
@@ -108,9 +110,16 @@ def test_one_line_script_keeps_a_carriage_return_inside_a_string() -> None:
     assert load(b"SELECT 'a\rb';").sent == b"SELECT 'a\rb';\n"
 
 
-def test_crlf_conversion_stops_where_a_file_with_lf_endings_was_appended() -> None:
-    appended = inserts("a\nb", "c\r\nd").encode()
-    assert load(crlf(PLAIN) + appended).sent == load(PLAIN).sent + appended
+@pytest.mark.parametrize("wrap", [str, dump], ids=["script", "dump"])
+def test_a_late_lf_in_a_crlf_file_does_not_change_how_the_rest_is_read(wrap: Callable[[str], str]) -> None:
+    original = wrap(inserts("one\ntwo") + FILLER + inserts("bare\nLF", "three\nfour")).encode()
+    loaded = load(crlf(original).replace(b"bare\r\n", b"bare\n"))
+    assert loaded.sent == load(original).sent
+    assert loaded.warnings == load(crlf(original)).warnings
+
+
+def test_a_converted_script_is_not_also_said_to_keep_its_carriage_returns() -> None:
+    assert "mixed" not in load(crlf(inserts("a;\r\nb").encode())).warnings
 
 
 DOUBTFUL = {
@@ -120,7 +129,6 @@ DOUBTFUL = {
     "mojibake in UTF-8": (crlf(dump(FILLER + copy("╨┤╨░")).encode()), "╨┤╨░", "garbled"),
     "a message as a row": (dump(copy("pg_dump: error: x")).encode(), "pg_dump: error: x\n", "as data"),
     "mixed line endings": (SCRIPT + crlf(SCRIPT), "one\r\ntwo", "mixed line endings"),
-    "one LF in a CRLF dump": (crlf(PLAIN).replace(b"\r\nCOPY", b"\nCOPY"), "one\r\ntwo", "mixed line"),
     "a CRLF dump appended": (PLAIN + crlf(PLAIN), "one\r\ntwo", "mixed line endings"),
 }
 
