@@ -50,6 +50,12 @@ _ROWS = (
         stops_refreshes=True,
     ),
     Risk(
+        "unknown-source",
+        Effect.STOPS,
+        "A recovery names a database that pgbr has not seen on the server, and would fail after the replay.",
+        "Correct `--source-database`, unless the database had this name at that time and was renamed since.",
+    ),
+    Risk(
         "dropped-role",
         Effect.STOPS,
         "A role that was dropped since the backup would return with rights that apply to the whole server.",

@@ -255,12 +255,23 @@ def _moves_password(stored: str, merged: str) -> bool:
 
 
 def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:
-    values = url.parse_url(base, trusted=owner.is_superuser) | parts
+    before = url.parse_url(base, trusted=owner.is_superuser)
+    values = before | parts
     if "host" in parts:
         values.pop("hostaddr", None)
         if "port" not in parts:
-            values.pop("port", None)
+            values["port"] = _kept_ports(before, parts["host"])
     elif "hostaddr" in values and not values.get("host"):
         raise InvalidConninfo("The stored URL specifies the server with hostaddr. Enter the full URL again.")
     options: dict[str, Any] = {name: value for name, value in values.items() if name not in PARTS}
     return build_url(values, options)
+
+
+def _kept_ports(before: dict[str, str], hosts: str) -> str:
+    """Return the ports for a new list of hosts. Each keeps its own, or takes that of the one it replaces."""
+    old_hosts, old_ports = before.get("host", "").split(","), before.get("port", "").split(",")
+    ports = []
+    for position, host in enumerate(map(str.strip, hosts.split(","))):
+        index = old_hosts.index(host) if host in old_hosts else position
+        ports.append(old_ports[min(index, len(old_ports) - 1)])
+    return ",".join(ports)

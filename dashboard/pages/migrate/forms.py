@@ -109,3 +109,7 @@ class MigrationTargetForm(EndpointForm, DestinationForm):
         required=False,
     )
     field_order = ["database", "url", "kept", "mode", "name", "suggested", "way"]
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.fields["name"].help_text += " It also does so if the database above is postgres."

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
@@ -40,6 +41,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import MIGRATION_FIELDS
 
 OFFERED_RESTORE_OPTIONS = frozenset(field.name for field in MIGRATION_FIELDS)
+MAINTENANCE_DATABASES = ("postgres", "template1")
 
 
 class MigrationWizard(BaseWizard):
@@ -99,6 +101,16 @@ class MigrationWizard(BaseWizard):
 
     def is_advanced_open(self, forms: Forms) -> bool:
         return forms["target"]["way"].value() not in (None, "", STREAM) or super().is_advanced_open(forms)
+
+    def _choices(self, forms: Forms) -> Choices:
+        """Default to a new database if the target's URL only serves to reach its server."""
+        choices = super()._choices(forms)
+        source, target = (
+            self._conninfo(forms[end].cleaned_data["end"]).dbname for end in ("source", "target")
+        )
+        if choices.name or choices.mode or target not in MAINTENANCE_DATABASES or source == target:
+            return choices
+        return replace(choices, name=self.new_database_name(forms))
 
     def _apply_suggestions(self, forms: Forms, preflight: PreflightDisplay) -> Forms:
         """Leave the mode on Automatic, because a rehearsal changes which one fits the target."""

@@ -22,14 +22,14 @@ from jobs.connections.conninfo import conninfo_for
 from jobs.databases.admission_rules import target_need
 from jobs.errors import ServiceError
 from jobs.kinds import RECOVERY
-from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
+from jobs.models import CatalogNames, Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.models.base import Queue
 from jobs.pitr.base_backup.lineage import lineage_of
 from jobs.pitr.moved_databases import check_other_server
 from jobs.pitr.recovery.check import check_target
 from jobs.pitr.recovery.record import describe_request, recorded_target
 from jobs.pitr.recovery.server_requirements import check_needs, needs_of
-from jobs.pitr.servers import default_targets, older_servers, require_superuser
+from jobs.pitr.servers import databases_on, default_targets, name_on_server, older_servers, require_superuser
 from jobs.pitr.unsafe_incrementals import flaw_of
 from jobs.pitr.wal import wal_files
 from jobs.pitr.wal.upload_interval import extra_lag, request_upload
@@ -40,6 +40,7 @@ from jobs.restore.check import CheckResult, add_queue_warning
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.restore.held import find_holder
 from jobs.restore.preflight.run import sort_by_severity
+from jobs.risks.found import FoundRisk
 from jobs.runtime.acceptance import accepted_risks, require_checks
 from jobs.runtime.finding import Finding
 from jobs.runtime.request_limits import interactive_call
@@ -48,6 +49,7 @@ from jobs.times import format_time
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.option_checks import mode_problems
+from pgbr.util.text import format_names
 
 # WAL is stored a few seconds after it is written, so a target this recent is waited for instead of refused.
 RECENT = timedelta(minutes=1)
@@ -262,6 +264,7 @@ def _source_findings(order: RecoveryOrder, plan: RecoveryPlan, found: CheckResul
         )
     ]
     findings += [Finding("warn", warning.rstrip(".")) for warning in order.time_warnings]
+    findings += _check_source_name(order)
     if flaw := flaw_of(plan.base):
         findings.append(Finding("warn", "The recovered rows may be wrong", flaw.warning))
     server, has_data = order.server, found.facts.exists and not found.facts.empty
@@ -278,3 +281,17 @@ def _source_findings(order: RecoveryOrder, plan: RecoveryPlan, found: CheckResul
             )
         )
     return findings
+
+
+def _check_source_name(order: RecoveryOrder) -> list[Finding]:
+    """Stop for a name that is probably mistyped. It is not certain, because former names are not recorded."""
+    server, name = order.server, order.source_name
+    known = set(CatalogNames.objects.filter(server=server).values_list("database_name", flat=True))
+    if not name or not known or name in known:  # An imported server has no names.
+        return []
+    is_in_points = RecoveryPoint.objects.filter(server=server, database_name=name).exists()
+    if is_in_points or name in map(name_on_server, databases_on(server)):
+        return []
+    others = format_names(sorted(known - {"template0", "template1"}))
+    message = f'pgbr knows no database "{name}" on the server {server.name}, which has {others}.'
+    return [Finding.of_risk(FoundRisk("unknown-source", message, [name]))]

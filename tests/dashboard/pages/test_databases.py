@@ -310,3 +310,19 @@ def test_a_database_saved_as_only_a_target_is_not_offered_a_schedule(ada: Belong
     page = ada.client.post(ADD, filled(name="staging", target_only="on"), follow=True).text
     assert "A target needs no backups" in page
     assert offer not in page
+
+
+@pytest.mark.parametrize(
+    ("before", "host", "after"),
+    [
+        ("a.test:5433", "c.test", "c.test:5433"),
+        ("a.test:5433,b.test:5434", "c.test,d.test", "c.test:5433,d.test:5434"),
+        ("a.test:5433,b.test:5434", "b.test", "b.test:5434"),
+        ("a.test:5433,b.test:5433", "c.test,d.test,e.test", "c.test:5433,d.test:5433,e.test:5433"),
+    ],
+)
+def test_changing_only_the_host_keeps_the_port(ada: Belongings, before: str, host: str, after: str) -> None:
+    page = page_of(ada.database)
+    ada.client.post(page, filled(name="shop-ada", url=f"postgresql://app:pw@{before}/shop"))
+    ada.client.post(page, filled(name="shop-ada", url="", host=host, password="pw"))
+    assert url_of("shop-ada") == f"postgresql://app:pw@{after}/shop"

@@ -174,3 +174,13 @@ def test_migration_form_expands_advanced_for_an_error_or_a_non_default_value(sho
         assert opened in page_of(shop.client, ADD, incomplete | changed), changed
     earlier = MigrationJob.objects.create(user=shop.user, flags={"restore": {"keep_days": 0}})
     assert opened in page_of(shop.client, f"{ADD}?like={earlier.pk}")
+
+
+def test_migration_form_does_not_default_to_the_maintenance_database(shop: Shop) -> None:
+    target = {"target__url": shop.server.superuser_url("postgres"), "target__mode": "", "target__name": ""}
+    shop.client.post(ADD, Form(page_of(shop.client, ADD, filled(shop, **target))).sent("go", word="postgres"))
+    row = MigrationJob.objects.get()
+    assert row.mode == "new"
+    assert row.target_name.startswith(shop.name.replace(" ", "_"))
+    named = shop.client.post(ADD, filled(shop, **target | {"target__name": "postgres"}))
+    assert named.context["preflight"].word == "postgres"

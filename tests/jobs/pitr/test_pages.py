@@ -462,3 +462,15 @@ def test_wal_limits_are_shown_as_they_were_set(root: Client, server: PitrServer,
     for setting in ("1536MB", "10GB"):
         sources.configure(source, max_slot_wal_keep_size=setting)
         assert f"keeps at most {setting} of WAL" in text(root.get(url("enable", server)))
+
+
+def test_recovery_of_a_database_that_the_server_is_not_known_to_have_had_stops_at_the_confirmation(
+    root: Client, server: PitrServer
+) -> None:
+    CatalogNames.objects.create(server=server, database_oid=99999, database_name="crm")
+    page = review(root, server, at=f"{day(8):%F %T}", source_database="crn")
+    assert submit(root, page, step="go").status_code == 400
+    assert re.search(r'no database "crn".* crm', text(page))
+    assert submit(root, page, step="go", accept="unknown-source").status_code == 302
+    known = review(root, server, at=f"{day(8):%F %T}", source_database="crm")
+    assert submit(root, known, step="go").status_code == 302
