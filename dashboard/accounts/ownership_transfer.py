@@ -38,7 +38,7 @@ from jobs.access.secrets import encrypt
 from jobs.catalog.storages import stored_private_keys
 from jobs.connections.conninfo import conninfo_for
 from jobs.errors import Forbidden, ServiceError
-from jobs.models import BackupCopy, Database, PitrServer, QueuedJob, Storage, UsageSample
+from jobs.models import BackupCopy, Database, NotificationTarget, PitrServer, QueuedJob, Storage, UsageSample
 from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.queue import IN_QUEUE
 from jobs.models.team import ACCOUNT_PREFIX
@@ -152,6 +152,11 @@ def transfer_blockers(scope: TransferScope, new: User) -> list[str]:
         found.append(
             f"A queued or running {job.kind.label} ({job.id}) uses both objects that would be transferred "
             "and objects that would not. Cancel it or wait for it to finish."
+        )
+    for schedule in scope.split_refreshes():
+        found.append(
+            f"The schedule {schedule.name} refreshes {schedule.refresh_target} from {schedule.database}, and "
+            "both need the same owner. Select both databases, or remove the schedule's refresh target first."
         )
     for database in scope.databases().order_by("name"):
         if reason := _connection_blocker(database, new):
@@ -429,6 +434,26 @@ def describe_transfer(scope: TransferScope, new: User) -> list[str]:
         )
     for database in changes.unwatched:
         lines.append(f"Databases discovered through {database} will no longer get a schedule automatically.")
+    lines += _channel_notes(scope, new)
     if counted:
         lines.append(NO_INTERRUPTION_NOTE)
     return lines
+
+
+def _channel_notes(scope: TransferScope, new: User) -> Iterator[str]:
+    """Name the channels that no longer hear about the databases, and say if no other channel will."""
+    channels = list(NotificationTarget.objects.filter(enabled=True, user__in=[scope.old, new]))
+    silenced, unheard = set(), []
+    for database in scope.databases().prefetch_related("schedules").order_by("name"):
+        about = {database.pk, *(schedule.pk for schedule in database.schedules.all())}
+        listening = [channel for channel in channels if channel.selects(about)]
+        silenced.update(channel.name for channel in listening if channel.user_id == scope.old.pk)
+        if listening and all(channel.user_id != new.pk for channel in listening):
+            unheard.append(database.name)
+    if silenced:
+        yield f"These databases will no longer notify {format_names(sorted(silenced))}."
+    if unheard:
+        yield (
+            f"Notification channels do not move, and {owner_phrase(new)} has none for "
+            f"{format_names(unheard)}. Add one to hear about failures."
+        )

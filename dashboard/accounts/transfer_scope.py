@@ -137,6 +137,12 @@ class TransferScope:
         backups = {str(pk) for pk in self.backups().values_list("id", flat=True)}
         return [job for job in unfinished if len(_transfer_flags(job.payload, mine, backups)) > 1]
 
+    def split_refreshes(self) -> QuerySet[Schedule]:
+        """Return the schedules whose source or refresh target would be transferred without the other."""
+        ids = self.databases().values("id")
+        refreshes = Schedule.objects.filter(user=self.old, refresh_target__user=self.old).order_by("name")
+        return refreshes.filter(Q(database__in=ids) ^ Q(refresh_target__in=ids))
+
     def _in_scope(self, model: type[Model], condition: Q) -> QuerySet[Any]:
         rows = model._default_manager.filter(user=self.old)
         return rows if self.is_everything else rows.filter(condition)

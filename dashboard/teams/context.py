@@ -9,6 +9,7 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import cached_property
 from typing import Any
+from uuid import UUID
 
 from django.apps import apps
 from django.conf import settings
@@ -194,3 +195,14 @@ def _admin_models(url_name: str) -> tuple[Any, ...]:
     except LookupError, ValueError:
         return ()
     return (model, *(each for each in JOB_MODELS if each is not model)) if model in JOB_MODELS else (model,)
+
+
+def switch_to_owner(request: HttpRequest, database_id: UUID | None) -> bool:
+    """Make a database's account the session's current one, if the person may. Return whether it changed."""
+    context: TeamContext | None = getattr(request, "team_context", None)
+    owner_id = Database.objects.filter(pk=database_id).values_list("user_id", flat=True).first()
+    if context is None or owner_id in (None, request.user.pk) or not context.enter(owner_id):
+        return False
+    context.remember()
+    context.announce()
+    return True

@@ -114,11 +114,7 @@ class Move:
                 )
 
     def _left_behind(self) -> Iterator[str]:
-        scope, name = self.scope, owner_phrase(self.new)
-        channels = NotificationTarget.objects.filter(enabled=True)
-        if channels.filter(user=scope.old).exists() and not channels.filter(user=self.new).exists():
-            yield f"Notification channels do not move, and {name} has none. Add one to hear about failures."
-        servers = PitrServer.objects.filter(database__in=scope.databases(), enabled=True)
+        servers = PitrServer.objects.filter(database__in=self.scope.databases(), enabled=True)
         if self.by.is_superuser and (names := format_names(servers.values_list("name", flat=True))):
             yield f"Point-in-time recovery for {names} continues, and only pgbr superusers can use it."
 

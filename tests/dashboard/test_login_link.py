@@ -128,3 +128,12 @@ def test_wrong_password_message_does_not_use_djangos_staff_wording(user: User) -
     answer = Client().post("/admin/login/", {"username": user.username, "password": "wrong"})
     assert "Incorrect username or password" in answer.content.decode()
     assert "staff" not in answer.content.decode()
+
+
+def test_a_new_login_link_ends_the_older_ones(user: User) -> None:
+    old, opened = run("--user", "ada"), Client()
+    form = opened.get(path_of(old))["Location"]
+    new = run("--user", "ada")
+    assert "This link is no longer valid" in Client().get(path_of(old), follow=True).content.decode()
+    assert "This link is no longer valid" in opened.get(form).content.decode()
+    assert use(new).status_code == 302

@@ -23,6 +23,7 @@ from dashboard.pages.restore.forms import (
 )
 from dashboard.pages.restore.selected_tables import SelectedObjects
 from dashboard.pages.restore.source import Alternatives, SourceDisplay, SourceRow, repair_url
+from jobs.access.teams import visible_teams
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
 from jobs.kinds import REFRESH, RESTORE
@@ -33,6 +34,10 @@ from jobs.restore.enqueue import RestoreOrder, require_dump
 from pgbr.postgres.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 
 ALL_OPTIONS = frozenset(field.name for field in RESTORE_FIELDS)
+OTHER_ACCOUNTS_HELP = (
+    " Only the databases of the upload's owner are listed. For another team's database, click "
+    "“Restore from file” on its Backups tab."
+)
 
 
 class RestoreWizard(BaseWizard):
@@ -64,9 +69,12 @@ class RestoreWizard(BaseWizard):
         )
         if self.source.format == "plain":  # The check may preselect it, which must be visible.
             options.placed_elsewhere |= {"role"}
+        target = RestoreTargetForm(row.user_id, data, initial=values.get("target"))
+        if isinstance(row, Upload) and visible_teams(self.by).exclude(account_id=row.user_id).exists():
+            target.fields["database"].help_text += OTHER_ACCOUNTS_HELP
         return {
             **(key if self.needs_key else {}),
-            "target": RestoreTargetForm(self.source.row.user_id, data, initial=values.get("target")),
+            "target": target,
             "options": options,
         }
 

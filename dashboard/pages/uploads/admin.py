@@ -21,9 +21,11 @@ from dashboard.pages.common.filters import DateFilter
 from dashboard.pages.common.views import apply_to_rows, filter_by_ids, ids_url, render_page
 from dashboard.pages.restore.browse import browse_contents
 from dashboard.pages.restore.wizard import restore_view
+from dashboard.teams.context import switch_to_owner
 from jobs.access.roles import Role
 from jobs.catalog.uploads.store import delete_upload, is_in_use, keep_upload
 from jobs.models import Database, Upload
+from pgbr.util.text import uuid_or_none
 
 LIST_URL_NAME = "admin:jobs_upload_changelist"
 
@@ -105,8 +107,10 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         """Show the page for uploading a dump, which sends the file to /api/uploads.
 
         The upload's id is not known yet, so the page gets URLs with a placeholder id. `?database=<id>`
-        selects the database to restore the file into.
+        selects the database to restore the file into, and with it the account that will own the upload.
         """
+        if switch_to_owner(request, uuid_or_none(request.GET.get("database", ""))):
+            return redirect(request.get_full_path())
         placeholder, target = UUID(int=0), requested_row(request, "database", Database)
         return render_page(
             self, request, "uploads/add.html", "Upload a dump",

@@ -33,7 +33,7 @@ from jobs.access.audit import describe_changes, record_action
 from jobs.access.roles import people, role_of, set_role
 from jobs.connections.metadata_database import REGISTRATION_ID
 from jobs.models import Database
-from jobs.models.team import Team
+from jobs.models.team import Membership, Team
 from pgbr.util.text import format_names
 
 # Groups only represent roles here, and the role is set on the account form.
@@ -75,9 +75,10 @@ class AccountAdmin(IdLookupAdmin[User]):
         if obj is None:
             permissions = ["access", "team_name", "role", "is_superuser"]
             return [(None, {"fields": identity}), ("Permissions", {"fields": permissions})]
+        in_teams = ["team_roles"] if Membership.objects.filter(member=obj).exists() else []
         return [
             (None, {"fields": [*identity, "password_", "two_factor"]}),
-            ("Permissions", {"fields": ["role", "is_active", "is_superuser"]}),
+            ("Permissions", {"fields": ["role", *in_teams, "is_active", "is_superuser"]}),
             ("Dates", {"fields": ["seen", "joined"]}),
         ]
 
@@ -111,6 +112,9 @@ class AccountAdmin(IdLookupAdmin[User]):
         Every account is marked as staff, because the whole application is an admin site.
         """
         assert isinstance(form, AccountForm)  # noqa: S101
+        # This comes first, because a superuser who demotes themselves may no longer manage teams afterwards.
+        for team in form.teams_to_lower:
+            teams.set_member(team, obj, form.selected_role, by=current_user(request))
         obj.is_staff = True
         if not change:
             obj.set_unusable_password()

@@ -13,10 +13,10 @@ from django.core.exceptions import ValidationError
 
 from dashboard.pages.common.base import TypedModelForm
 from jobs.access import teams
-from jobs.access.roles import ROLE_DESCRIPTIONS, Role
+from jobs.access.roles import ROLE_DESCRIPTIONS, Role, role_of
 from jobs.errors import ServiceError
 from jobs.models import Database
-from jobs.models.team import Team
+from jobs.models.team import Membership, Team
 from jobs.pitr.servers import servers_depending_on
 from pgbr.util.text import format_names
 
@@ -26,6 +26,7 @@ LAST_SUPERUSER_ERROR = (
 )
 INVALID_LOGIN_ERROR = "Incorrect username or password. Both are case-sensitive."
 NEW_TEAM, NO_TEAM = "new", "own"
+LOWER, KEEP = "lower", "keep"
 
 
 class AccountForm(TypedModelForm[User]):
@@ -33,6 +34,12 @@ class AccountForm(TypedModelForm[User]):
         choices=[(role.group, f"{role.group.capitalize()}: can {ROLE_DESCRIPTIONS[role]}") for role in Role],
         widget=forms.RadioSelect,
         help_text="The role applies to the user's own objects. Superusers always have the Admin role.",
+    )
+    team_roles = forms.ChoiceField(
+        label="Roles in teams",
+        required=False,
+        choices=[("", "Ask me"), (LOWER, "Lower them to the new role"), (KEEP, "Keep them")],
+        help_text="Applies if you lower the role, and the user has a higher one in a team.",
     )
 
     class Meta:
@@ -48,6 +55,7 @@ class AccountForm(TypedModelForm[User]):
         super().__init__(*args, **kwargs)
         role = _assigned_role(self.instance) if self.instance.pk else Role.OPERATOR.group
         self.initial.setdefault("role", role)
+        self.teams_to_lower: list[Team] = []
 
     @property
     def selected_role(self) -> Role:
@@ -73,7 +81,26 @@ class AccountForm(TypedModelForm[User]):
                 f"This user owns the point-in-time recovery of {names}, or its storage. Transfer the user's "
                 "objects to another superuser first.",
             )
+        if self.instance.pk and "role" in found and not found.get("is_superuser"):
+            self._check_team_roles(found.get("team_roles", ""))
         return found
+
+    def _check_team_roles(self, choice: str) -> None:
+        """Ask what becomes of the higher roles that a demoted user has in teams."""
+        role = self.selected_role
+        if role >= role_of(self.instance) or choice == KEEP:
+            return
+        memberships = Membership.objects.filter(member=self.instance).select_related("team")
+        higher = [row for row in memberships.order_by("team__name") if Role[row.role.upper()] > role]
+        if not higher:
+            return
+        if choice != LOWER:
+            names = ", ".join(f"{row.role.capitalize()} in {row.team.name}" for row in higher)
+            self.add_error("team_roles", f"This user is also {names}. Select whether to lower or keep that.")
+        elif needing := format_names(team.name for team in teams.teams_needing(self.instance)):
+            self.add_error("team_roles", f"This is the last admin of {needing}. Add another admin first.")
+        else:
+            self.teams_to_lower = [row.team for row in higher]
 
 
 class InvitationForm(AccountForm):

@@ -9,12 +9,14 @@ from django.http import HttpResponse
 from django.urls import reverse_lazy
 
 from dashboard.accounts import login, password, second_factor
+from dashboard.accounts.login_link import link_tokens
 from dashboard.pages.users.login_pages import check_code, status_for
 from jobs.access.roles import is_team_account
 
 
 class LoginLinkView(PasswordResetConfirmView):
     template_name = "users/login_link.html"
+    token_generator = link_tokens
     success_url = reverse_lazy("admin:index")
 
     def get_form(self, form_class: Any = None) -> Any:
