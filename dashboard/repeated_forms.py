@@ -16,6 +16,7 @@ from datetime import timedelta
 from typing import Any
 
 from django.contrib import messages
+from django.contrib.messages.storage.base import Message
 from django.contrib.messages.storage.cookie import MessageDecoder, MessageEncoder
 from django.contrib.sessions.backends.db import SessionStore
 from django.contrib.sessions.models import Session
@@ -89,7 +90,7 @@ def _repeat_result(request: HttpRequest, result: dict[str, str]) -> HttpResponse
     return HttpResponseRedirect(result["url"])
 
 
-def _unread_messages(request: HttpRequest) -> list[messages.Message]:
+def _unread_messages(request: HttpRequest) -> list[Message]:
     """Return the messages that the next page shows, and leave them unread."""
     storage: Any = messages.get_messages(request)
     unread = list(storage)

@@ -233,7 +233,9 @@ def run_now(schedule: Schedule, *, by: User) -> UUID:
 
 def rerun_backup(row: BackupJob, *, by: User) -> UUID:
     """Enqueue a backup like an earlier one. If its schedule still exists, this is a run of that schedule."""
-    schedule = Schedule.objects.filter(id=row.schedule_id, database_id=row.database_id).first()
+    schedule = None
+    if row.schedule_id and row.database_id:
+        schedule = Schedule.objects.filter(id=row.schedule_id, database_id=row.database_id).first()
     return run_now(schedule, by=by) if schedule else rerun_unscheduled_backup(row, by=by)
 
 

@@ -443,7 +443,8 @@ def describe_transfer(scope: TransferScope, new: User) -> list[str]:
 def _channel_notes(scope: TransferScope, new: User) -> Iterator[str]:
     """Name the channels that no longer hear about the databases, and say if no other channel will."""
     channels = list(NotificationTarget.objects.filter(enabled=True, user__in=[scope.old, new]))
-    silenced, unheard = set(), []
+    silenced: set[str] = set()
+    unheard = []
     for database in scope.databases().prefetch_related("schedules").order_by("name"):
         about = {database.pk, *(schedule.pk for schedule in database.schedules.all())}
         listening = [channel for channel in channels if channel.selects(about)]

@@ -197,7 +197,7 @@ def _admin_models(url_name: str) -> tuple[Any, ...]:
     return (model, *(each for each in JOB_MODELS if each is not model)) if model in JOB_MODELS else (model,)
 
 
-def switch_to_owner(request: HttpRequest, database_id: UUID | None) -> bool:
+def switch_to_owner(request: HttpRequest, database_id: UUID) -> bool:
     """Make a database's account the session's current one, if the person may. Return whether it changed."""
     context: TeamContext | None = getattr(request, "team_context", None)
     owner_id = Database.objects.filter(pk=database_id).values_list("user_id", flat=True).first()

@@ -109,7 +109,8 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         The upload's id is not known yet, so the page gets URLs with a placeholder id. `?database=<id>`
         selects the database to restore the file into, and with it the account that will own the upload.
         """
-        if switch_to_owner(request, uuid_or_none(request.GET.get("database", ""))):
+        database_id = uuid_or_none(request.GET.get("database", ""))
+        if database_id and switch_to_owner(request, database_id):
             return redirect(request.get_full_path())
         placeholder, target = UUID(int=0), requested_row(request, "database", Database)
         return render_page(
