@@ -154,8 +154,9 @@ def test_each_warning_of_a_table_restore_is_shown_once(
     options = ("--table=items", f"--mode={mode}", f"--as={name}", "--yes", "--wait")
     said = call("enqueue_restore", backup["id"], "--into=shop", *options)
 
-    assert said.code == 0, said.err
+    assert said.code == (0 if mode == "new" else 3), said.err
     row = RestoreJob.objects.get()
     page = client.get(f"/admin/jobs/restorejob/{row.pk}/change/").content.decode()
     for shown in (said.err + said.out, form, str(row.warnings), page.partition('id="log"')[0]):
-        assert shown.count("to_orders") == 1, shown
+        summaries = shown.count("do that step yourself")  # An unfinished job also says what is left.
+        assert shown.count("to_orders") - summaries == 1, shown
