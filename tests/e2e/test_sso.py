@@ -45,7 +45,7 @@ def site(provider: Provider, transactional_db: None, tmp_path: Path) -> Iterator
 
 def authorize(page: Page, subject: str) -> None:
     page.get_by_placeholder("sub").fill(subject)
-    page.get_by_role("button", name="Authorize").click()
+    page.get_by_role("button", name="Authorize", exact=True).click()
 
 
 def log_in(page: Page, subject: str) -> None:

@@ -108,7 +108,7 @@ class Provider:
 
     def sign(self, claims: dict[str, Any]) -> str:
         """Return a JWT with the claims that are not None. It works only during a request."""
-        key = self.signing_key or flask.g.oidc_provider_mock_storage.jwk.get_private_key()
+        key = self.signing_key or flask.g.oidc_provider_mock_storage.jwk.private_key
         payload = json.dumps({name: value for name, value in claims.items() if value is not None})
         signer = jwt.PyJWS()
         if self.algorithm in ("Ed25519", "Ed448"):
