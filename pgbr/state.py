@@ -7,6 +7,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from pgbr.postgres.servers.os_user import OTHER_USER, can_access
+from pgbr.util.files import exists
 
 STATE_DIRS = ("embedded", "keys", "backups")
 
@@ -24,6 +25,6 @@ def default_home(parent: Path, name: str = "var") -> Path:
     digest = sha256(os.fsencode(parent.resolve())).hexdigest()[:8]
     outside = Path(f"/var/lib/pgbr-{digest}")
     for home in (inside, outside):
-        if any((home / name).exists() for name in STATE_DIRS):
+        if any(exists(home / name) for name in STATE_DIRS):
             return home
     return inside if can_access(OTHER_USER, parent) else outside

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from jobs.backup.sink import READ_BYTES
+from pgbr.util.files import exists
 
 TOC = "toc.dat"
 TABLE_FILE = re.compile(r"[0-9]+\.dat(?:\.[a-z0-9]+)?")
@@ -36,9 +37,9 @@ def finished_files(directory: Path, wait: Callable[[float], bool]) -> Iterator[P
     toc = directory / TOC
     for path in _data_files(directory, wait):
         yield path
-        if toc.exists():  # pg_dump closes it before it creates any other file.
+        if exists(toc):  # pg_dump closes it before it creates any other file.
             yield toc
-    if toc.exists():
+    if exists(toc):
         yield toc
 
 
@@ -46,7 +47,7 @@ def _data_files(directory: Path, wait: Callable[[float], bool]) -> Iterator[Path
     names: list[str] = []
     start = None
     while not wait(POLL_SECONDS + len(names) * POLL_SECONDS_PER_FILE):
-        names = os.listdir(directory) if directory.exists() else []
+        names = os.listdir(directory) if exists(directory) else []
         tables = sorted(filter(TABLE_FILE.fullmatch, names))
         if tables and start is None:
             start = time.monotonic() + START_DELAY_SECONDS

@@ -22,6 +22,7 @@ from django.conf import settings
 from jobs.runtime import drill_server, full_disk
 from pgbr.postgres.client.connection.tunnel import tunnel_scope
 from pgbr.util.disk import free_bytes_within
+from pgbr.util.files import exists
 from pgbr.util.text import format_limit
 from pgbr.util.threads import run_alongside
 
@@ -126,7 +127,7 @@ def _remove_orphan(path: Path) -> int:
     with suppress(OSError):
         if path.name.startswith(DRAFT_PREFIX) and time.time() - path.stat().st_mtime < DRAFT_SECONDS:
             return 0
-        if not (path / LOCK_FILE).exists():  # Killed before locking it, or while removing it.
+        if not exists(path / LOCK_FILE):  # Killed before locking it, or while removing it.
             shutil.rmtree(path, ignore_errors=True)
             return 1
         descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CLOEXEC)

@@ -26,6 +26,7 @@ from pgbr.postgres.servers.cluster import Cluster
 from pgbr.postgres.servers.free_port import free_port
 from pgbr.postgres.servers.os_user import Account
 from pgbr.postgres.servers.server_tools import ClusterError, ServerTools, ensure_readable, error_output
+from pgbr.util.files import exists
 
 INITIAL_DATABASES = ("postgres", "template1")
 MARGIN_BYTES = 200 * 2**20
@@ -110,7 +111,7 @@ def _upgrade(
             f"The data could not be copied, so the old data remains in use: {error}"
         ) from error
     finally:
-        if not (work_dir / "complete").exists():
+        if not exists(work_dir / "complete"):
             shutil.rmtree(work_dir, ignore_errors=True)
     return UpgradeResult(old_major, new_major, old_data)
 

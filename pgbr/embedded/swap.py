@@ -18,6 +18,7 @@ from pgbr.embedded.home import Config, write_private
 from pgbr.postgres.servers import postmaster
 from pgbr.postgres.servers.cluster import fsync_directory
 from pgbr.postgres.servers.os_user import Account
+from pgbr.util.files import exists
 
 
 def upgrade_dir(config: Config) -> Path:
@@ -38,7 +39,7 @@ def commit_upgrade(config: Config) -> Path:
     """Commit the upgrade and swap the data directories. Return the path of the retained old one."""
     stem = f"data-{config.major()}-{datetime.now(UTC):%Y-%m-%d}"
     names = [stem, *(f"{stem}-{number}" for number in range(2, 1000))]
-    old_data = next(config.folder / name for name in names if not (config.folder / name).exists())
+    old_data = next(config.folder / name for name in names if not exists(config.folder / name))
     write_private(config, upgrade_dir(config) / "complete", old_data.name)
     finish_swap(config)
     return old_data
@@ -51,11 +52,11 @@ def finish_swap(config: Config) -> None:
     except FileNotFoundError:
         return
     new_data = upgrade_dir(config) / "data"
-    if new_data.exists():
+    if exists(new_data):
         # The commit must be on disk before the old data moves.
         fsync_directory(upgrade_dir(config))
         fsync_directory(config.folder)
-        if not old_data.exists():
+        if not exists(old_data):
             config.data.rename(old_data)
             fsync_directory(config.folder)
         new_data.rename(config.data)

@@ -20,6 +20,7 @@ from jobs.models.pitr import BaseBackup
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.scratch import free_bytes
 from pgbr.postgres.servers.cluster import fsync_directory
+from pgbr.util.files import exists
 from pgbr.util.text import format_bytes
 
 VERSION_FILE = "PG_VERSION"  # PostgreSQL refuses a directory without it.
@@ -93,7 +94,7 @@ def check_destination(path: Path, tablespaces: Sequence[Tablespace], data_bytes:
 def require_empty(path: Path) -> Path:
     """Return `path` if it is an empty directory, or its parent if it is missing. Raise `ServiceError`."""
     try:
-        if path.is_dir() and not any(path.iterdir()):
+        if exists(path) and path.is_dir() and not any(path.iterdir()):
             writable = path
         elif os.path.lexists(path):
             raise ServiceError(f"{path} exists and is not an empty directory. Choose another path.")

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from jobs.pitr.recovery.skipped_relations import RELATION_FILE, Wanted
 from jobs.runtime.control import JobControl
+from pgbr.util.files import exists
 
 # Each database's directory lists its skipped filenodes, because replay may copy the directory.
 MARKER = "pgbr_skipped"
@@ -59,7 +60,7 @@ class Part:
         markers = [*data.glob(f"base/*/{MARKER}"), *data.glob(f"pg_tblspc/*/*/*/{MARKER}")]
         skipped = {str(path.parent.relative_to(data)): set(path.read_text().split()) for path in markers}
         for folder, filenode in map(_split, self._invalid):
-            if filenode not in skipped.get(folder, ()) and (data / folder).exists():
+            if filenode not in skipped.get(folder, ()) and exists(data / folder):
                 self.doubt = f"The WAL refers to invalid pages of {folder}/{filenode}."
         for folder, filenodes in skipped.items():
             for path in list((data / folder).iterdir()):

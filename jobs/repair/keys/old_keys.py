@@ -16,6 +16,7 @@ from jobs.repair.engine.tables.catalog import Reference
 from jobs.repair.engine.tables.key_columns import SequenceColumn, named_references
 from jobs.target.tables import queries
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.files import exists
 
 INTEGER = re.compile(rb"\A(-?[0-9]{1,19})(\.0*)?\Z")
 LAST_NUMBER = re.compile(rb"([0-9]{1,19})[^0-9]*\Z")  # as in `SequenceColumn.number`
@@ -143,4 +144,4 @@ def _by_child(links: list[Reference]) -> dict[int, list[Reference]]:
 
 
 def _has_rows(path: Path) -> bool:
-    return path.exists() and path.stat().st_size > 0
+    return exists(path) and path.stat().st_size > 0

@@ -22,6 +22,7 @@ from pgbr.postgres.servers import postmaster
 from pgbr.postgres.servers.free_port import port_is_free
 from pgbr.postgres.servers.os_user import Account
 from pgbr.postgres.servers.server_tools import ClusterError, ServerTools, error_output
+from pgbr.util.files import exists
 from pgbr.util.text import quote_identifier
 
 # A socket path is limited to 107 bytes on Linux and 103 on macOS. The file name uses 15 of them.
@@ -78,7 +79,7 @@ class Cluster:
     @property
     def initialised(self) -> bool:
         """Return whether a complete data directory exists."""
-        return (self.data / "PG_VERSION").is_file()
+        return exists(self.data / "PG_VERSION")
 
     def pid(self) -> int | None:
         """Return the server's process id, or None if it is not running or is a zombie."""
@@ -106,7 +107,7 @@ class Cluster:
         partial one. The cluster uses UTF8, the locale C.UTF-8 (or C if that is unavailable) and data
         checksums. Raise ClusterError on failure.
         """
-        if self.data.exists() and (not self.data.is_dir() or any(self.data.iterdir())):
+        if exists(self.data) and (not self.data.is_dir() or any(self.data.iterdir())):
             raise ClusterError(
                 f"{self.data} exists and is not empty. Nothing was changed. Move it elsewhere first."
             )

@@ -21,6 +21,7 @@ from jobs.repair.engine.tables.key_columns import SequenceColumn, identifies_row
 from jobs.target.tables import queries, sequences
 from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.files import exists
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -190,7 +191,7 @@ def _numbers_in(changes: Changes) -> set[bytes] | None:
     numbers: set[bytes] = set()
     for index, part in product(range(len(changes.tables)), PARTS):
         path = rows_file(changes.folder, index, part)
-        if not path.exists():
+        if not exists(path):
             continue
         with path.open("rb") as file:
             for line in file:

@@ -28,6 +28,7 @@ from jobs.risks.found import FoundRisk
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.files import exists
 from pgbr.util.text import format_names, join_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and the only values are numbers
@@ -45,7 +46,7 @@ def table_id(changes: Changes, table: TableChanges) -> str:
     numbering = ""
     if table.is_compared:
         path = changes.folder / NUMBERING_FILE
-        if not path.exists():
+        if not exists(path):
             path.write_text(secrets.token_hex(), encoding="ascii")
         numbering = path.read_text(encoding="ascii")
     return hashlib.sha256(json.dumps([table.key, numbering]).encode()).hexdigest()[:8]

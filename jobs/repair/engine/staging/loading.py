@@ -38,6 +38,7 @@ from jobs.repair.engine.tables.errors import without_values
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables.batches import run_together
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.files import exists
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -62,7 +63,7 @@ def file_loader(
 
     def load(index: int, side: Part, rows: Rows, names: Sequence[str]) -> None:
         path = rows_file(changes.folder, index, side)
-        if not path.exists():
+        if not exists(path):
             return
         statement = (
             f"COPY {rows.destination(session, names)} FROM STDIN (ENCODING {sql.quote(changes.encoding)})"

@@ -16,6 +16,7 @@ from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.catalog import Description
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.files import exists
 
 MAX_COLUMNS = 1592  # PostgreSQL allows 1,600, and the plan adds eight.
 MOST_SPARE = 8
@@ -100,7 +101,7 @@ def _checksums(changes: Changes, index: int, part: Part) -> list[int]:
 
 
 def _rows(path: Path) -> Iterable[list[bytes]]:
-    if path.exists():
+    if exists(path):
         with path.open("rb") as file:
             for line in file:
                 yield line.removesuffix(b"\n").split(b"\t")
