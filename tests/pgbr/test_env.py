@@ -166,9 +166,9 @@ def test_a_secret_given_twice_or_in_a_file_that_cannot_be_read_is_an_error(
     ],
 )
 def test_email_url_is_parsed_into_smtp_settings(load: Load, url: str, expected: tuple[Any, ...]) -> None:
-    found = load(EMAIL_URL=url)
-    names = ("HOST", "PORT", "HOST_USER", "HOST_PASSWORD", "USE_TLS", "USE_SSL")
-    assert tuple(found[f"EMAIL_{name}"] for name in names) == expected
+    server = load(EMAIL_URL=url)["SMTP_SERVER"]
+    names = ("host", "port", "user", "password", "use_starttls", "use_ssl")
+    assert tuple(getattr(server, name) for name in names) == expected
 
 
 @pytest.mark.parametrize("url", ["mail.example.com", "http://u:secret@h", "smtp://u:secret@h:x", "smtp://"])

@@ -29,7 +29,8 @@ STATE_SQL = """
 
 
 def check_configuration() -> Iterator[Finding]:
-    messages = checks.run_checks(include_deployment_checks=False)
+    found = checks.run_checks(include_deployment_checks=False)
+    messages = [message for message in found if not message.is_silenced()]
     for message in messages:
         finding = failed if message.is_serious() else warning
         yield finding("configuration", message.msg, message.hint or "")

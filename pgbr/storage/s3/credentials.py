@@ -46,6 +46,8 @@ class InstanceCredentials:
                 source = self._source = self._source or self._find_source()
             current: ReadOnlyCredentials | None = source and source.get_frozen_credentials()
         except Exception as error:  # noqa: BLE001  # Providers pass on whatever a bad file or response raises.
+            if not self._have_worked:
+                self._source = None  # botocore would repeat this error for some seconds.
             raise self._translate(error) from None
         if current is None:
             raise NoCredentials(NOT_FOUND, transient=self._have_worked)
