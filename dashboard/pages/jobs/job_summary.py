@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -11,6 +12,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from dashboard.pages.common.formats import format_elapsed, size
+from dashboard.pages.common.option_labels import with_labels
 from jobs.access.audit import display_name
 from jobs.access.roles import visible_to
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
@@ -19,6 +21,7 @@ from jobs.models.unfinished import UNFINISHED
 from jobs.runtime.summaries import format_problems, subject_of, warnings_of
 
 MAX_REASON_CHARS = 200
+PGBR_COMMAND = re.compile(r"`[^`]*(?:pgbr|manage\.py) [^`]+`")
 QUEUE_STATUS_NAMES = {"active": "running"}
 STATUS_PHRASES = {
     "pending": "is queued",
@@ -74,11 +77,18 @@ def _result_details(row: HistoryRow) -> str:
 
 
 def _failure_reason(row: HistoryRow | QueuedJob) -> str:
-    """Return the first line of a failed job's error, truncated to fit a toast."""
+    """Return the first line of a failed job's error, truncated to fit a toast.
+
+    It ends before a sentence with a command that no control replaces. The job's page shows the rest.
+    """
     error = row.last_error if isinstance(row, QueuedJob) else row.error
     if row.status != "failed" or not error or not error.strip():
         return ""
-    line = error.strip().splitlines()[0]
+    line = with_labels(error.strip().splitlines()[0], row.kind.label)
+    if command := PGBR_COMMAND.search(line):
+        line = line[: command.start()].rpartition(". ")[0]
+    if not line:
+        return ""
     return f": {line[:MAX_REASON_CHARS]}…" if len(line) > MAX_REASON_CHARS else f": {line}"
 
 

@@ -44,6 +44,15 @@ def test_job_endpoint_describes_a_queued_job_that_has_not_started(ada: Belonging
         ({"status": "cancelled", "error": "Cancelled by ada."}, "Backup of shop-ada was cancelled."),
         ({"status": "failed", "error": "disk full.\nmore"}, "Backup of shop-ada failed: disk full."),
         ({"status": "failed", "error": None}, "Backup of shop-ada failed."),
+        (
+            {"status": "failed", "error": "No drill. Run `python manage.py drill`."},
+            "Backup of shop-ada failed: No drill. Use “Run drill” on the backup's page.",
+        ),
+        (
+            {"status": "failed", "error": "No `pg_dump`. To see why, run `python manage.py doctor`. Retry."},
+            "Backup of shop-ada failed: No `pg_dump`.",
+        ),
+        ({"status": "failed", "error": "Run `pgbr doctor`."}, "Backup of shop-ada failed."),
         ({"status": "failed", "error": "x" * 500}, f"Backup of shop-ada failed: {'x' * 200}…."),
     ],
 )
