@@ -21,7 +21,6 @@ from tests.e2e.conftest import Site
 from tests.e2e.flows import backed_up, change_options, real_server, registered
 from tests.e2e.walking import log_in, submit_login_form
 
-NOWHERE = "postgresql://backup:secret@127.0.0.1:1/away"
 # Error pages that are rendered directly, because a test cannot easily trigger them.
 BROKEN = {
     "400.html": {},
@@ -116,7 +115,7 @@ def test_preflight_results_and_toasts_have_no_serious_accessibility_violations(
 ) -> None:
     with real_server() as server:
         database = registered(server)
-        away = register(database.user, "away", NOWHERE, by=database.user)
+        away = register(database.user, "away", server.server.superuser_url("missing"), by=database.user)
         start_worker("--queue", "backup")
         backup = backed_up(database)
         log_in(page, "root", PASSWORD)

@@ -19,7 +19,6 @@ from tests.e2e.keyboard import all_tab_stops, focused, press, tab, tab_to
 from tests.e2e.walking import log_in
 from tests.waiting import until
 
-NOWHERE = "postgresql://backup:secret@127.0.0.1:1/away"
 # One of each kind of page: a list, a form, a wizard, a page with folded parts, the feed.
 PAGES = ("home", "backups", "backup", "backup-restore", "schedule-add", "schedules", "database", "activity")
 
@@ -82,7 +81,7 @@ def test_toast_can_be_reached_and_closed_by_keyboard(
     open_page: OpenPage, shop: Server, start_worker: Any
 ) -> None:
     root = registered(shop).user
-    away = register(root, "away", NOWHERE, by=root)
+    away = register(root, "away", shop.server.superuser_url("missing"), by=root)
     start_worker("--queue", "backup")
     page = open_page(1280, "light")
     type_log_in(page)

@@ -1,9 +1,10 @@
 // Keeps an open page up to date using the user's server-sent events, or by polling while the stream is down.
-// A hidden tab closes its stream, because browsers allow only six connections per site.
+// A hidden tab closes its stream, because browsers allow only six connections per site. See also tabs.js.
 
 import { refreshAll, refreshJob, refreshPolled, regions, resume, startRegions, unfinished, whenFresh } from "./regions.js";
 import { loggedOut, missing as gone, sign } from "./sign.js";
 import { startCopying } from "./copy.js";
+import { claimStream, mayStream, releaseStream, startTabs } from "./tabs.js";
 import { startTicks } from "./ticks.js";
 import { startTimes } from "./times.js";
 import { ended, startToasts } from "./toasts.js";
@@ -74,9 +75,14 @@ const close = () => {
   stream = null;
 };
 
+const leave = () => {
+  close();
+  releaseStream();
+};
+
 const stop = () => {
   over = true;
-  close();
+  leave();
 };
 
 const later = (pause) => {
@@ -116,7 +122,11 @@ const broken = (refused) => {
 
 function open() {
   close();
-  if (over || document.hidden || !page.events) return;
+  if (over || document.hidden) return;
+  if (!page.events || !mayStream()) {
+    say("polling");
+    return;
+  }
   const source = stream = new EventSource(address());
   let opened = false;
   source.onopen = () => {
@@ -139,13 +149,14 @@ function open() {
 const show = () => {
   clearTimeout(hiding);
   if (over || document.hidden) return;
+  claimStream();
   if (stream === null) open();
   catchUp();
 };
 
 const hide = () => {
   clearTimeout(hiding);
-  hiding = setTimeout(close, HIDDEN);
+  hiding = setTimeout(leave, HIDDEN);
 };
 
 document.documentElement.classList.add("live"); // reveals the controls that need JavaScript
@@ -170,11 +181,12 @@ startTicks(resume);
 startCopying();
 startAsking();
 watch();
-if (!page.events) say("polling");
+startTabs(open);
+if (!document.hidden) claimStream();
 open();
 setInterval(() => { if (!over && !isLive() && !document.hidden && regions().length) catchUp(); }, POLL);
 setInterval(() => { if (!over && !document.hidden) refreshPolled(); }, POLL_OTHERS);
 document.addEventListener("visibilitychange", () => (document.hidden ? hide() : show()));
-addEventListener("pagehide", close);
+addEventListener("pagehide", leave);
 addEventListener("pageshow", (event) => { if (event.persisted) show(); });
 addEventListener("online", show);

@@ -1,5 +1,7 @@
 // Shows an unobtrusive indicator of why a page is not updating live. Nothing is shown while it is.
 
+import { dock } from "./dock.js";
+
 const PATIENCE = 2500; // milliseconds before the indicator appears, so that a quick restart goes unnoticed
 const WORDS = {
   polling: "Updating every 5 seconds.",
@@ -22,7 +24,7 @@ const put = (what) => {
   if (!WORDS[what]) return;
   const sign = element("p", `live-sign live-sign-${what}`, WORDS[what]);
   sign.id = "live-sign";
-  document.body.append(sign);
+  dock.append(sign);
 };
 
 // Set the indicator to "live", "polling" or "failed".

@@ -1,5 +1,7 @@
 // Shows a toast for each job that ends while a page is open. Failed and unfinished jobs stay until they are dismissed.
 
+import { dock } from "./dock.js";
+
 const MOST = 3;
 const TOGETHER = 700; // jobs that end within this many milliseconds are reported together
 const READ = 9000; // milliseconds for which a toast is shown, unless it is lasting
@@ -20,7 +22,7 @@ const box = () => {
   let found = document.getElementById("toasts");
   if (!found) {
     found = Object.assign(document.createElement("div"), { id: "toasts" });
-    document.body.append(found);
+    dock.append(found);
   }
   return found;
 };

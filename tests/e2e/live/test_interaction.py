@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
+from jobs.databases.registration import register
 from jobs.models import BackupJob, QueuedJob
+from jobs.services import enqueue_backup
 from tests.e2e.live.conftest import (
     BackUp,
     LogIn,
@@ -22,6 +24,8 @@ from tests.waiting import until
 
 WAIT = 90_000  # Milliseconds, generous enough for a busy machine.
 LIST = "/admin/jobs/backupjob/"
+IS_ABOVE_TOAST = """(selector) => document.querySelector(selector).getBoundingClientRect().bottom
+    <= document.querySelector(".toast").getBoundingClientRect().top"""
 
 
 def refreshed(page: Page) -> Any:
@@ -153,3 +157,20 @@ def test_failure_toast_stays_until_closed_and_many_toasts_are_summarized(
     while page.locator(".toast").count():
         page.locator(".toast-close").first.press("Enter")
     expect(page.locator("#toasts")).to_have_count(0)
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_toast_covers_neither_a_sticky_bar_nor_the_end_of_the_page(
+    person: MakePerson, log_in: LogIn, start_worker: Any, noise: str, width: int
+) -> None:
+    ada = person()
+    away = register(ada.user, "away", noise.replace("/live_", "/missing_"), by=ada.user)
+    page = log_in(width=width)
+    page.goto(f"/admin/jobs/database/{ada.database.pk}/backup/")
+    page.set_viewport_size({"width": width, "height": 400})
+    start_worker("--queue", "backup")
+    enqueue_backup(away, {}, by=ada.user)
+    expect(page.get_by_role("alert").filter(has_text="away failed")).to_be_visible(timeout=WAIT)
+    page.wait_for_function(IS_ABOVE_TOAST, arg=".submit-bar", timeout=10_000)
+    page.evaluate("scrollTo(0, document.documentElement.scrollHeight)")
+    page.wait_for_function(IS_ABOVE_TOAST, arg=".version", timeout=10_000)

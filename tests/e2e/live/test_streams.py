@@ -190,3 +190,26 @@ def test_logging_out_in_another_tab_shows_a_banner_with_a_login_link(
     page.get_by_role("link", name="Log in").click()
     page.wait_for_url(re.compile(r"/admin/login/\?next="))
     assert ada.user.pk
+
+
+def test_many_visible_tabs_leave_connections_free_and_all_update(
+    person: MakePerson, log_in: LogIn, start_backup: BackUp
+) -> None:
+    ada = person()
+    job = start_backup(ada, 600)
+    oldest = log_in()
+    seen = streams_of(oldest)
+    oldest.goto(LIST)
+    newer = [oldest.context.new_page() for _ in range(6)]
+    for tab in newer:
+        with tab.expect_response("**/api/events?**"):
+            tab.goto(LIST)
+    ada.cancel(job)
+    for tab in (oldest, *newer):
+        expect(tab.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=WAIT)
+    expect(oldest.locator(LIVE_INDICATOR)).to_have_text("Updating every 5 seconds.")
+
+    for tab in newer:
+        tab.goto("about:blank")
+    until_seen(oldest, lambda: seen[-1] == "begun", "the oldest tab streams again")
+    expect(oldest.locator(LIVE_INDICATOR)).to_have_count(0)
