@@ -9,6 +9,7 @@ from django.utils.safestring import SafeString
 from dashboard.pages.common import formats
 from dashboard.pages.common.backup_helpers import alert_mark
 from dashboard.pages.common.filters import filter_form
+from dashboard.pages.common.local_times import localize_timestamps
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.paging import format_thousands
 from dashboard.pages.common.progress import job_progress
@@ -27,11 +28,12 @@ register = template.Library()
 
 FORMATTERS = (
     "size", "duration", "when", "status", "outcome", "exact", "age", "level", "lock", "marks", "listed",
-    "codes", "proof", "scope", "warning_count", "command_words", "localize_timestamps", "dated", "minute",
+    "codes", "proof", "scope", "warning_count", "command_words", "dated", "minute",
 )  # fmt: skip
 
 for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
+register.filter("localize_timestamps", localize_timestamps)
 register.filter("alert_mark", alert_mark)
 register.filter("about", display_name)
 register.filter("privileges_advice", lambda found: privileges_advice(list(map(str, formats.listed(found)))))

@@ -14,6 +14,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from dashboard.pages.common import formats
+from dashboard.pages.common.local_times import localize_timestamps
 from dashboard.pages.restore.selected_tables import job_title
 from jobs.access.audit import JOB_KIND_KEY
 from jobs.access.roles import owner_label, owner_phrase
@@ -252,7 +253,7 @@ def _job_details(entry: FeedEntry) -> list[str]:
     if started and ended:
         found.append(formats.format_elapsed(started, ended))
     if facts.get("source"):
-        found.append(f"source: {formats.localize_timestamps(str(facts['source']))}")
+        found.append(f"source: {localize_timestamps(str(facts['source']))}")
     mode = _text_fact(facts, "mode")
     if mode and not entry.job_kind.mode:
         found.append(MODE_PHRASES.get(mode, f"mode: {mode}"))

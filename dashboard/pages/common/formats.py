@@ -5,7 +5,6 @@ Functions that return markup escape all of their input.
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime
 from itertools import cycle
 from typing import Any
@@ -22,7 +21,6 @@ from pgbr.storage.base import FOREVER
 from pgbr.util.text import format_age, format_bytes, format_duration
 
 EMPTY_VALUE = "\u2013"  # an en dash
-_UTC_TIMESTAMP = re.compile(r"\b(\d{4}-\d\d-\d\d \d\d:\d\d)(:\d\d)?(?:\.\d{6})? UTC\b", re.ASCII)
 # Icons differ in shape, so that a status can be recognized without its color.
 ICONS = {
     "pending": "○",
@@ -91,23 +89,6 @@ def to_local_time(moment: datetime) -> datetime:
         return timezone.localtime(moment)
     except OverflowError:
         return moment.astimezone(UTC)
-
-
-def localize_timestamps(text: str) -> str:
-    """Convert the UTC timestamps in a stored text to the viewer's time zone."""
-    return _UTC_TIMESTAMP.sub(_localize_match, text)
-
-
-def _localize_match(found: re.Match[str]) -> str:
-    """Convert a UTC timestamp matched by a regular expression to the viewer's time zone.
-
-    An invalid timestamp, which an upload's name may contain, is returned unchanged.
-    """
-    try:
-        minute = timezone.localtime(datetime.fromisoformat(found[1]).replace(tzinfo=UTC))
-    except ValueError, OverflowError:
-        return found[0]
-    return f"{minute:%Y-%m-%d %H:%M}{found[2] or ''} {minute:%Z}"
 
 
 def codes(text: str) -> SafeString:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import cache
 
 from dashboard.pages.common.command_controls import with_controls
+from dashboard.pages.common.local_times import localize_message
 from jobs.migrate.dump_options import DUMP_PREFIX
 from jobs.repair.engine.planning.policy import CHOICES
 from pgbr.postgres.dump.options import FIELDS
@@ -98,7 +99,7 @@ class _Control:
 
 
 def with_labels(message: str | None, form: str = "") -> str:
-    """Return the message as plain text, with its options and commands as labels in quotes.
+    """Return the message as plain text, with options and commands as labels in quotes, and in local time.
 
     `form` is the label of a job kind. pg_dump and pg_restore share many flags, which are read as dump
     options for "backup" and as restore options otherwise.
@@ -117,7 +118,8 @@ def with_labels(message: str | None, form: str = "") -> str:
         return " and ".join(controls[option.name].describe(option) for option in reference.options)
 
     # Only an answer to the user's own request still has private parts. Stored messages have lost them.
-    return render(with_controls(reveal(str(message or ""))), describe)
+    labeled = render(with_controls(reveal(str(message or ""))), describe)
+    return localize_message(labeled)
 
 
 def _describe_for_recovery(reference: Reference, controls: Mapping[str, _Control]) -> str:

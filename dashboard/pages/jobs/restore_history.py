@@ -11,6 +11,7 @@ from django.http import HttpRequest, HttpResponseBase
 from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.filters import DatabaseFilter, DateFilter, ModeFilter, StatusFilter
+from dashboard.pages.common.local_times import localize_timestamps
 from dashboard.pages.repair.detail import repair_context
 from dashboard.pages.repair.undo_page import reverse_view
 from dashboard.pages.restore import detail
@@ -52,7 +53,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
 
     @admin.display(description="source", ordering="source_name")
     def came_from(self, row: RestoreJob) -> str:
-        return formats.localize_timestamps(row.source_name) or formats.EMPTY_VALUE
+        return localize_timestamps(row.source_name) or formats.EMPTY_VALUE
 
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         about = self.about(row)

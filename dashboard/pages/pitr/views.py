@@ -15,9 +15,9 @@ from django.shortcuts import get_object_or_404, redirect
 from django.urls import reverse
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
-from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user
 from dashboard.pages.common.confirm import Confirmation
+from dashboard.pages.common.local_times import localize_timestamps
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.views import USER_ERRORS, render_site_page, report_errors
 from dashboard.pages.pitr.overview import PERIODS, ServerView
@@ -108,7 +108,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
         failover_sql=slot.drop_sql(server.slot_name) if has_unchecked_failover(server) else "",
         second=second_status(server),
-        pending_deletions=list(map(formats.localize_timestamps, grace.pending_deletions(server))),
+        pending_deletions=list(map(localize_timestamps, grace.pending_deletions(server))),
         uploads=upload_interval.describe(server.upload_seconds),
         has_incrementals=(server.major or 0) >= FIRST_MAJOR and not pending_update(server),
         incrementals_skipped=why_skipped(server),
@@ -133,7 +133,7 @@ def transactions_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase
         search_form=form,
         forms={"search": form},
         listing=listing,
-        notices=listing and list(map(formats.localize_timestamps, listing.notices)),
+        notices=listing and list(map(localize_timestamps, listing.notices)),
         transactions=rows,
         selectable=needs_selection(rows),
     )
@@ -294,7 +294,7 @@ def _save(request: HttpRequest, database: Database, form: SettingsForm) -> PitrS
         )
     except ConfirmationRequired as needed:
         form.unconfirmed = needed
-        form.add_error(None, formats.localize_timestamps(str(needed)))
+        form.add_error(None, localize_timestamps(str(needed)))
         return None
     except USER_ERRORS as error:
         field = error.field if isinstance(error, InvalidValue) and error.field in form.fields else None

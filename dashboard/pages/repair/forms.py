@@ -12,7 +12,7 @@ from django.http import HttpRequest
 from django.utils import timezone
 
 from dashboard.pages.common.base import current_user
-from dashboard.pages.common.option_labels import REPAIR_LABELS
+from dashboard.pages.common.option_labels import REPAIR_LABELS, with_labels
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.pages.pitr.time_form import PointInTimeForm
 from dashboard.pages.restore.forms import DatabaseChoice, RestoreOptionsForm
@@ -194,7 +194,7 @@ class PreviewForm(PointInTimeForm):
         try:
             values["until_at"] = resolve_time(self.server, values["until_at"], zone)
         except ServiceError as error:
-            self.add_error("until_at", str(error))
+            self.add_error("until_at", with_labels(str(error)))
         return values
 
     @property

@@ -8,8 +8,8 @@ from typing import Any
 
 from django.urls import reverse
 
-from dashboard.pages.common import formats
 from dashboard.pages.common.backup_helpers import display_toolset
+from dashboard.pages.common.local_times import localize_timestamps
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.restore.selected_tables import SelectedObjects, new_table_name
 from dashboard.pages.restore.source import SourceDisplay, describe_restored_scope
@@ -66,7 +66,7 @@ def describe_recovery(restore: RestoreJob) -> dict[str, Any] | None:
     if not restore.kind.pitr:
         return None
     record = restore.recovery_record
-    source = formats.localize_timestamps(restore.source_name)
+    source = localize_timestamps(restore.source_name)
     return {"source": source, "server": recorded_server(record), "last_commit": record.last_commit_at}
 
 

@@ -10,8 +10,9 @@ from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import reverse
 
-from dashboard.pages.common import formats, secret_inputs
+from dashboard.pages.common import secret_inputs
 from dashboard.pages.common.base import current_user, requested_row
+from dashboard.pages.common.local_times import localize_timestamps
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.views import USER_ERRORS, render_site_page
 from dashboard.pages.pitr.time_form import typed_time
@@ -62,7 +63,7 @@ def start_page(request: HttpRequest) -> HttpResponseBase:
             secret_inputs.clear_secrets(request)
             return redirect("admin:jobs_restorejob_change", job_id)
         except DroppedTable as error:
-            messages.warning(request, formats.localize_timestamps(str(error)))
+            messages.warning(request, localize_timestamps(str(error)))
             guide = reverse("restore-guide", args=[database.pk])
             return redirect(f"{guide}?what=table&incident={error.point.public_id}")
         except USER_ERRORS as error:

@@ -7,6 +7,7 @@ import pytest
 from django.utils import timezone
 
 from dashboard.pages.common import formats
+from dashboard.pages.common.local_times import localize_message, localize_timestamps
 from jobs.kinds import BY_NAME
 from jobs.runtime.summaries import JobSubject
 
@@ -76,9 +77,9 @@ def test_relative_time_has_the_exact_timestamp_as_its_tooltip() -> None:
 
 def test_timestamps_in_stored_text_are_converted_to_the_viewers_time_zone() -> None:
     with timezone.override("Europe/Berlin"):
-        assert formats.localize_timestamps("shop, 2026-11-30 23:27 UTC") == "shop, 2026-12-01 00:27 CET"
+        assert localize_timestamps("shop, 2026-11-30 23:27 UTC") == "shop, 2026-12-01 00:27 CET"
         for text in ("dump.sql", "2026-13-01 10:00 UTC.dump", "0001-01-01 00:00 UTC 9999-12-31 23:59 UTC"):
-            assert formats.localize_timestamps(text).endswith(text[-10:])
+            assert localize_timestamps(text).endswith(text[-10:])
 
 
 @pytest.mark.parametrize(
@@ -111,3 +112,10 @@ def test_status_badge_has_a_colour_an_icon_and_an_escaped_label() -> None:
 def test_target_description_adds_the_connection_name_only_if_it_differs() -> None:
     assert JobSubject(BY_NAME["restore"], "shop", "shop").name == "shop"
     assert JobSubject(BY_NAME["restore"], "shop", "copy").name == "copy (via shop)"
+
+
+def test_times_in_commands_and_quoted_text_stay_in_utc() -> None:
+    copied = """Use `--at "2026-11-30 23:27 UTC"` or '2026-11-30 23:27 UTC'."""
+    with timezone.override("Europe/Berlin"):
+        shown = localize_message(f"It ends at 2026-11-30 23:27:01.500000 UTC. {copied}")
+    assert shown == f"It ends at 2026-12-01 00:27:01.500000 CET. {copied}"

@@ -474,3 +474,16 @@ def test_recovery_of_a_database_that_the_server_is_not_known_to_have_had_stops_a
     assert submit(root, page, step="go", accept="unknown-source").status_code == 302
     known = review(root, server, at=f"{day(8):%F %T}", source_database="crm")
     assert submit(root, known, step="go").status_code == 302
+
+
+def test_error_about_the_window_is_in_the_viewers_time_zone(root: Client, server: PitrServer) -> None:
+    root.cookies["pgbr_zone"] = "Asia/Tokyo"
+    typed = f"{day(5).astimezone(TOKYO):%F %T}.250000"
+    page = text(review(root, server, at=typed, timezone="Asia/Tokyo"))
+    assert f"{typed} JST is outside the recovery window" in page
+    [start] = re.findall(r"Choose a time from (.*? JST) to", page)
+    assert "outside the recovery window" not in text(review(root, server, at=start, timezone="Asia/Tokyo"))
+
+
+def test_breadcrumbs_do_not_present_the_server_as_a_database(root: Client, server: PitrServer) -> None:
+    assert f"› Server {server.address} › Recover" in text(root.get(url("recover", server)))  # noqa: RUF001
