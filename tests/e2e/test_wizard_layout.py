@@ -82,7 +82,7 @@ def test_the_migration_form_runs_in_the_same_order_with_few_fields(open_page: Op
             page.goto(f"/admin/jobs/migrationjob/add/?source={Database.objects.get().pk}")
             assert page.evaluate(VISIBLE_FIELDS) == [
                 "source-database", "target-database", "target-url", "target-mode", "target-name",
-                "missing_roles",
+                "missing_roles", "advance_sequences",
             ]  # fmt: skip
             page.locator("#id_target-url").fill(other.url)
             run_checks(page)
