@@ -3,7 +3,7 @@
     python -m bench.releases CHECKOUT [--size MB] [--rows N] [--rounds N]
         [--logical] [--main-jobs] [--json FILE]
 
-Both use this environment's packages. `--size 0` skips the backups, the restore and the migration.
+Run `make setup` in the other one first. `--size 0` skips the backups, the restore and the migration.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
     python -m bench.repair_cost [--other CHECKOUT] [--parts NAME ...] [--sizes MB ...] [--json FILE]
 
-The checkouts share one instance and this environment's packages, with this checkout's tables. They take
+Run `make setup` in the other checkout first. Both share one instance, with this checkout's tables. They take
 turns in each round. If a repair fails, the others still run. bench/README.md describes the parts.
 """
 
