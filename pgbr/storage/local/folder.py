@@ -17,6 +17,7 @@ from pathlib import Path
 from pgbr.storage.base import AlreadyExists, ObjectMissing, StoreError
 
 PART_SUFFIX = ".part"  # An unfinished object is written to `.<name>.<random>.part` in its final directory.
+SFTP_PART_SUFFIX = ".pgbr-tmp"  # Nextcloud and ownCloud forbid ".part", and may be behind an SFTP gateway.
 MARKER_FILE = ".pgbr-id"
 ACCEPT_FILE = ".pgbr"  # Users create it to accept a new directory.
 DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -28,7 +29,7 @@ class WrongDirectory(StoreError):
 
 
 def is_part(name: str) -> bool:
-    return name.startswith(".") and name.endswith(PART_SUFFIX)
+    return name.startswith(".") and name.endswith((PART_SUFFIX, SFTP_PART_SUFFIX))
 
 
 def key_basename(key: str) -> str:

@@ -26,14 +26,13 @@ from pgbr.storage.base import (
 from pgbr.storage.local.folder import (
     DIRECTORY_FLAGS,
     MARKER_FILE,
-    PART_SUFFIX,
     Folder,
     is_part,
     key_basename,
     sync_directory,
 )
 from pgbr.storage.local.marker import READ_FLAGS, read_marker
-from pgbr.storage.local.writer import LocalWriter, part_stem
+from pgbr.storage.local.writer import LocalWriter, is_part_of, part_stem
 
 UNRECOGNIZED = "unrecognized"  # The ID to expect of a storage whose own directory has not been found yet.
 
@@ -167,12 +166,10 @@ class LocalStore(Store):
 
     def discard_all(self, key: str) -> None:
         self.require_own()
-        stem = part_stem(key)
         with suppress(ObjectMissing):
             with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete its partial files"):
                 for name in os.listdir(parent):
-                    random_part = name[len(stem) : -len(PART_SUFFIX)]
-                    if is_part(name) and name.startswith(stem) and "." not in random_part:
+                    if is_part_of(name, key):
                         with suppress(FileNotFoundError):
                             os.unlink(name, dir_fd=parent)
             self._folder.prune(key)

@@ -8,7 +8,7 @@ import secrets
 from contextlib import ExitStack, suppress
 
 from pgbr.storage.base import ObjectMissing, StoreError, TokenCallback, Writer
-from pgbr.storage.local.folder import PART_SUFFIX, Folder, key_basename, sync_directory
+from pgbr.storage.local.folder import PART_SUFFIX, Folder, is_part, key_basename, sync_directory
 
 # How much of the object's name goes into the part file's name, which must stay under 255 bytes.
 _MAX_STEM_LENGTH = 200
@@ -22,6 +22,13 @@ _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOE
 
 def part_stem(key: str) -> str:
     return f".{key_basename(key)[:_MAX_STEM_LENGTH]}."
+
+
+def is_part_of(name: str, key: str) -> bool:
+    """Return whether `name` is a part file of `key`, and not of a longer key such as its manifest's."""
+    stem = part_stem(key)
+    random_part = name.removeprefix(stem).rpartition(".")[0]
+    return is_part(name) and name.startswith(stem) and "." not in random_part
 
 
 class LocalWriter(Writer):

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 
-from pgbr.storage.local.folder import PART_SUFFIX
 from pgbr.storage.sftp.session import CREATE, TRUNCATE, WINDOW_BYTES, WRITE, Rejected, Session
 
 
 def spare_name(part: str) -> str:
     """Return the second name or path that the upload of the part file `part` may use."""
-    return f"{part.removesuffix(PART_SUFFIX)}-2{PART_SUFFIX}"
+    start, _, suffix = part.rpartition(".")
+    return f"{start}-2.{suffix}"
 
 
 def explain_missing(session: Session, path: str, size: int) -> str:

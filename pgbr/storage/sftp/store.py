@@ -20,8 +20,8 @@ from pgbr.storage.base import (
     ignore_token,
     never_stop,
 )
-from pgbr.storage.local.folder import ACCEPT_FILE, PART_SUFFIX, is_part
-from pgbr.storage.local.writer import part_stem
+from pgbr.storage.local.folder import ACCEPT_FILE, is_part
+from pgbr.storage.local.writer import is_part_of, part_stem
 from pgbr.storage.retry import Retrier
 from pgbr.storage.sftp.directory import Directory, make_directories
 from pgbr.storage.sftp.resume import spare_name
@@ -125,10 +125,7 @@ class SftpStore(Store):
             self._remove("delete its partial files", key, self._directory.beside(key, name))
 
     def discard_all(self, key: str) -> None:
-        stem = part_stem(key)
-        self._remove_parts(
-            key, lambda name, _: name.startswith(stem) and "." not in name[len(stem) : -len(PART_SUFFIX)]
-        )
+        self._remove_parts(key, lambda name, _: is_part_of(name, key))
 
     def discard_stale(self, folder: str, before: datetime) -> None:
         self._remove_parts(f"{folder}any", lambda _, found: found.modified < before.timestamp())

@@ -21,7 +21,7 @@ from pgbr.storage.base import (
     ignore_token,
     never_stop,
 )
-from pgbr.storage.local.folder import PART_SUFFIX
+from pgbr.storage.local.folder import SFTP_PART_SUFFIX
 from pgbr.storage.local.writer import part_stem
 from pgbr.storage.retry import Retrier
 from pgbr.storage.sftp.directory import Directory, make_directories
@@ -78,7 +78,7 @@ class SftpWriter(Writer):
         overwrite: bool = False,
     ) -> None:
         self._directory, self._key, self._stop, self._overwrite = directory, key, stop, overwrite
-        self.token = part_stem(key) + secrets.token_hex(8) + PART_SUFFIX
+        self.token = part_stem(key) + secrets.token_hex(8) + SFTP_PART_SUFFIX
         self._path, self._part = directory.path(key), directory.beside(key, self.token)
         self._spare = spare_name(self._part)
         self._appends: bool | None = None  # whether the server can; tested after a lost connection

@@ -11,6 +11,7 @@ Run as `python3 sftp_gateway.py SFTP_SERVER HABITS`, where HABITS is a JSON file
 - "stalls": after a failed write, the connection reads and answers nothing more.
 - "no_disk": statvfs reports zeros.
 - "busy": a file cannot be opened for reading.
+- "forbidden_suffixes": a file whose name ends with one of these cannot be opened, as on Nextcloud.
 
 The file is read for each request, so that a test can change it.
 """
@@ -77,6 +78,8 @@ class Gateway:
             delay(600)
         if name == "statvfs" and habits.get("no_disk"):
             return bytes([EXTENDED_REPLY]) + request[1:5] + bytes(88)
+        if kind == OPEN and first.decode().endswith(tuple(habits.get("forbidden_suffixes", ()))):
+            return failure(request, "Forbidden file type")
         if kind == OPEN:
             return self.open(request, at + 3, reopen, busy=habits.get("busy"))
         if kind == WRITE:

@@ -198,7 +198,7 @@ def test_a_backup_fails_and_leaves_no_file_if_the_remote_stops_during_the_upload
 
     def partial_files() -> set[Path]:
         assert running.is_alive(), BackupJob.objects.get(id=job_id).error
-        return recipe.files("*.dump.*.part")
+        return recipe.files("*.dump.*.pgbr-tmp")
 
     partial = until(partial_files, "the remote receives the dump")
     recipe.remote.kill()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -206,4 +207,27 @@ def test_a_rejected_sftp_write_is_reported_without_waiting_for_the_writes_behind
 ) -> None:
     store = gateway(retry_seconds=0, write_error="closed pipe", stalls=True)
     failure(lambda: save(store, KEY, LARGE[:size]), '"closed pipe". Look for the cause')
+    assert stored(server) == {}
+
+
+def test_sftp_upload_avoids_the_suffixes_that_nextcloud_forbids(server: Sshd, gateway: Gateway) -> None:
+    save(gateway(retry_seconds=0, forbidden_suffixes=[".part", ".filepart"]), KEY, b"dump")
+    assert stored(server) == {"one.dump": sha(b"dump")}
+
+
+@pytest.mark.parametrize("suffix", [".part", ".pgbr-tmp"])
+def test_sftp_partial_files_with_either_suffix_are_unlisted_and_discarded(
+    server: Sshd, gateway: Gateway, suffix: str
+) -> None:
+    """Version 1.5.0 wrote `.part`."""
+    store = gateway()
+    names = [".one.dump.0a", ".one.dump.0a-2", ".one.dump.0b", ".one.dump.json.0c"]
+    for name in names:
+        (server.home / "backups/db" / f"{name}{suffix}").touch()
+    assert list(store.list()) == []
+    store.discard(KEY, f".one.dump.0a{suffix}")
+    assert set(stored(server)) == {f".one.dump.0b{suffix}", f".one.dump.json.0c{suffix}"}
+    store.discard_all(KEY)
+    assert set(stored(server)) == {f".one.dump.json.0c{suffix}"}
+    store.discard_stale("db/", datetime.now(UTC) + timedelta(minutes=1))
     assert stored(server) == {}
