@@ -14,6 +14,7 @@ from pgbr.storage.base import CHUNK_BYTES, ObjectMissing, StoreError
 from pgbr.storage.s3.bucket import Bucket
 from pgbr.storage.s3.errors import AccessDenied
 from pgbr.storage.s3.retention import COMPLIANCE, GOVERNANCE, DefaultRetention, LockConfiguration, Retention
+from pgbr.storage.s3.versions import request_page
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
@@ -86,9 +87,8 @@ class ObjectLocks:
         found: list[tuple[str, int]] = []
         params = {"Bucket": self._bucket.bucket, "Prefix": key}
         while True:
-            page = self._request(
-                "list object versions", "s3:ListBucketVersions", key, partial(_list_versions, params)
-            )
+            fetch = partial(request_page, self._bucket, params)
+            page = self._request("list object versions", "s3:ListBucketVersions", key, fetch)
             found += [
                 (one["VersionId"], one["Size"]) for one in page.get("Versions", []) if one["Key"] == key
             ]
@@ -137,7 +137,3 @@ class ObjectLocks:
                 f"{self._bucket.describe_location(key)}: cannot {doing}: access is denied. Allow "
                 f"{permission}, and check that no condition of the policy forbids the request."
             ) from error
-
-
-def _list_versions(params: dict[str, Any], s3: S3Client) -> Any:
-    return s3.list_object_versions(**params)

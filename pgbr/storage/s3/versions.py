@@ -103,6 +103,22 @@ def first_overwrite(bucket: Bucket, key: str) -> datetime | None:
     return sorted(times)[1] if len(times) > 1 else None
 
 
+def request_page(bucket: Bucket, params: dict[str, Any], s3: S3Client) -> Any:
+    """Request one page of versions. Raise `StoreError` if they have no IDs.
+
+    Google Cloud Storage lists generations instead. A header makes it call them version IDs, but it still has
+    no delete markers, and its times are those of the last metadata change.
+    """
+    page = s3.list_object_versions(**params)
+    if any("VersionId" not in version for version in page.get("Versions", [])):
+        raise StoreError(
+            f"{bucket.describe_location(params['Prefix'])}: cannot {DOING}: the service lists them without "
+            "S3's version IDs, as Google Cloud Storage does. To use a deleted or overwritten file, first "
+            "restore the version at the provider."
+        )
+    return page
+
+
 def _unreadable(bucket: Bucket, key: str) -> ObjectHidden:
     return ObjectHidden(
         f"{bucket.describe_location(key)}: a delete marker hides the file, so the bucket may still hold it. "
@@ -124,7 +140,7 @@ def _pages(bucket: Bucket, prefix: str) -> Iterator[list[Version]]:
     after: dict[str, Any] = {}
 
     def fetch(s3: S3Client, after: dict[str, Any]) -> tuple[list[Version], dict[str, Any]]:
-        page = s3.list_object_versions(Bucket=bucket.bucket, Prefix=prefix, **after)
+        page = request_page(bucket, {"Bucket": bucket.bucket, "Prefix": prefix} | after, s3)
         found = [_version(each, is_marker=False) for each in page.get("Versions", [])]
         found += [_version(each, is_marker=True) for each in page.get("DeleteMarkers", [])]
         if not page.get("IsTruncated"):

@@ -53,6 +53,7 @@ class FakeAws:
     expired_keys: set[str] = field(default_factory=set)
     ignores_kms: bool = False
     error_code: str = ""  # Every write fails with it.
+    version_listing: str = ""  # If set, this XML answers every request for versions.
     _uploads: dict[str, tuple[dict[int, bytes], dict[str, str]]] = field(default_factory=dict)
 
     def respond(self, request: Request) -> Response:
@@ -85,6 +86,8 @@ class FakeAws:
         if code := code or (self.error_code if request.method in ("PUT", "POST") else ""):
             return 400, f"<Error><Code>{code}</Code></Error>", {}
         key = request.path.removeprefix("/bucket").lstrip("/")
+        if self.version_listing and "versions" in request.query:
+            return 200, self.version_listing, {}
         if not key:
             listed = "".join(
                 f"<Contents><Key>{name}</Key><Size>{len(data)}</Size>"
