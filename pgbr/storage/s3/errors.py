@@ -46,7 +46,7 @@ ADVICE = {
     "NoSuchBucket": "The bucket does not exist. Create it, or correct the bucket name.",
     "NoSuchUpload": (
         "The multipart upload was aborted outside pgbr. Check the bucket's lifecycle rules and any cleanup "
-        "jobs."
+        "jobs. MinIO aborts uploads after 24 hours, unless you raise its stale_uploads_expiry."
     ),
     "ObjectLockedByBucketPolicy": "The bucket's lock rule keeps the file unchanged until its period ends.",
     "PermanentRedirect": "The bucket is in a different region. Correct the storage's region and endpoint.",

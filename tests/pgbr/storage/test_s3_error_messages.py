@@ -31,3 +31,9 @@ def test_wrong_s3_region_error_names_the_correct_region_when_known(
     said = str(translate_error(ClientError(answer, "ListObjectsV2"), "Storage 'x'", "list"))
 
     assert said.endswith(words)
+
+
+def test_missing_multipart_upload_error_names_the_expiry_setting_of_minio() -> None:
+    answer: Any = {"Error": {"Code": "NoSuchUpload"}, "ResponseMetadata": {"HTTPStatusCode": 404}}
+    said = str(translate_error(ClientError(answer, "UploadPart"), "Storage 'x'", "upload"))
+    assert "stale_uploads_expiry" in said
