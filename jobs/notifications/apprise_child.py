@@ -15,6 +15,7 @@ import logging
 import ssl
 import sys
 from typing import Any
+from urllib.parse import parse_qs
 
 from pgbr.util.metadata_guard import resolves_to_metadata
 
@@ -28,6 +29,7 @@ BLOCKED_AUDIT_EVENTS = (
     "syslog.",
 )
 UNKNOWN_URL_MESSAGE = "Apprise does not recognize this URL. See https://appriseit.com/services/ for formats."
+MIN_SPLIT_LENGTH = 2000  # characters, which is Discord's limit
 
 
 class OperationBlocked(Exception):
@@ -64,9 +66,38 @@ def trust_system_cas() -> None:
     connection.create_urllib3_context = create_with_system_cas
 
 
+def split_long_messages(service: Any, url: str) -> None:
+    """Make Apprise split a message that exceeds the service's limit, unless the URL sets `overflow`.
+
+    For most services Apprise sends it whole, which Discord and Telegram refuse. Services with small limits
+    are left alone, because each piece would be a billed SMS or a pager's incident.
+    """
+    from apprise.common import OverflowMode
+
+    if "overflow" in parse_qs(url.partition("?")[2].lower()):
+        return
+    if service.overflow_mode == OverflowMode.UPSTREAM and service.body_maxlen >= MIN_SPLIT_LENGTH:
+        service.overflow_mode = OverflowMode.SPLIT
+
+
+def send_text(service: Any, title: str, text: str) -> bool:
+    """Send plain text in the service's own format, and return whether the service accepted it.
+
+    Called directly, Apprise's Telegram plugin would take the text for HTML, and drop what follows a "<".
+    """
+    from apprise import NotifyFormat
+
+    convert_between = importlib.import_module("apprise.conversion").convert_between  # It has no annotations.
+    body_format = service.resolve_format(NotifyFormat.TEXT)
+    body = convert_between(NotifyFormat.TEXT, body_format, text)
+    if service.title_maxlen <= 0:  # The title becomes part of the body.
+        title = convert_between(NotifyFormat.TEXT, body_format, title)
+    return bool(service.notify(body=body, title=title, body_format=body_format))
+
+
 def main() -> int:
     request = json.load(sys.stdin)
-    from apprise import Apprise, NotifyFormat
+    from apprise import Apprise
     from apprise.logger import logger
 
     lines: list[str] = []
@@ -82,7 +113,8 @@ def main() -> int:
     if not request["text"]:
         return 0
     try:
-        sent = service.notify(body=request["text"], title=request["title"], body_format=NotifyFormat.TEXT)
+        split_long_messages(service, request["url"])
+        sent = send_text(service, request["title"], request["text"])
     except Exception as error:  # noqa: BLE001  # reported to the parent process
         lines.append(str(error) or type(error).__name__)
         sent = False

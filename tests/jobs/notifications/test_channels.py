@@ -8,12 +8,14 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from apprise import Apprise
 from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
 from jobs.access.secrets import encrypt
 from jobs.models import Database, Notification, NotificationTarget
 from jobs.notifications import channel_senders, channel_settings
+from jobs.notifications.apprise_child import send_text, split_long_messages
 from jobs.notifications.message import new_secret
 from pgbr.env import SmtpServer
 from pgbr.postgres.servers.free_port import free_port
@@ -26,6 +28,7 @@ from tests.workers import CHECKOUT
 pytestmark = pytest.mark.django_db(transaction=True)
 
 HOSTILE = 'shop\r\nBcc: eve@example.com\r\n\r\n<b>"}\u2028\u202e' + "x" * 60
+TELEGRAM = "tgram://123456789:abcdefg/100"
 
 
 @pytest.fixture
@@ -155,3 +158,45 @@ def test_apprise_channel_without_the_package_says_how_to_install_it(
     monkeypatch.setattr(channel_senders, "find_spec", lambda _: None)
     with pytest.raises(RequestFailed, match=r"pip install -r \S+/requirements-extra"):
         channel_settings.send_test(apprise(make_target, "json://127.0.0.1"), by=user)
+
+
+@pytest.mark.parametrize(("query", "is_split"), [("", True), ("?overflow=upstream", False)])
+def test_long_chat_message_is_split_unless_the_apprise_url_says_otherwise(
+    sink: Monitor, query: str, is_split: bool
+) -> None:
+    """Apprise allows Mattermost 4,000 characters. Unlike Discord's and Telegram's, its URL names the host."""
+    lines = [f"Warning: table {number:03} is missing." for number in range(200)]
+    url = f"{sink.url}/token{query}".replace("http", "mmost")
+    channel_senders.send_with_apprise(url, "pgbr: failed", "\n".join(lines))
+
+    texts = [json.loads(called.body)["text"] for called in sink.calls]
+    assert (max(map(len, texts)) <= 4000) is is_split
+    assert "\n".join(texts).splitlines() == ["pgbr: failed", *lines]
+
+
+@pytest.mark.parametrize(
+    ("url", "field", "limit"),
+    [(f"discord://{'1' * 24}/{'t' * 64}", "content", 2000), (TELEGRAM, "text", 4096)],
+    ids=["discord", "telegram"],
+)
+def test_pieces_of_a_long_message_fit_the_documented_limit_of_the_chat_service(
+    sink: Monitor, url: str, field: str, limit: int
+) -> None:
+    service: Any = Apprise.instantiate(url)
+    service.notify_url = f"{sink.url}/"
+    split_long_messages(service, url)
+    text = "\n".join(f"Warning: table_{number:03} is missing." for number in range(200))
+    assert send_text(service, "pgbr: failed", text)
+
+    texts = [json.loads(called.body)[field] for called in sink.calls]
+    assert max(map(len, texts)) <= limit
+    assert re.findall(r"\d{3}", "".join(texts)) == re.findall(r"\d{3}", text)
+
+
+def test_telegram_message_keeps_the_text_after_a_less_than_sign(sink: Monitor) -> None:
+    service: Any = Apprise.instantiate(TELEGRAM)
+    service.notify_url = f"{sink.url}/"
+    assert send_text(service, "pgbr: <shop>", "CHECK (a <b) failed")
+
+    (called,) = sink.calls
+    assert json.loads(called.body)["text"] == "<b>pgbr: &lt;shop&gt;</b>\r\nCHECK (a &lt;b) failed"
