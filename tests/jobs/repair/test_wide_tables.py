@@ -115,3 +115,11 @@ def test_update_of_a_thousand_columns_is_reverted_around_a_conflict(shop):
     assert shop.state()["wide"] == [damaged["wide"][0], *expected]
     shop.reverse()
     assert shop.state() == damaged
+
+
+def test_preview_lists_rows_with_a_thousand_changed_columns(repairs):
+    shop = repairs.start(f"{wide_table(1003)}; {insert(1003, *range(4, 21))}")
+    mistake = shop.commit("UPDATE wide SET " + ", ".join(f"c{number}_ = -1" for number in range(1000)))
+    preview = repairs.repair(*each(mistake), "--preview")
+    repairs.repair("--apply", preview.id)
+    assert shop.run("SELECT c5_ FROM wide") == [5] * 20

@@ -84,7 +84,10 @@ def _numbers(staged: Staged, condition: str) -> str:
 
 
 def _rows_query(staged: Staged, numbers: str, limit: int) -> str:
-    """Return the query for the first rows. The form p is the old one, unless the row was inserted."""
+    """Return the query for the first rows. The form p is the old one, unless the row was inserted.
+
+    The forms become arrays before they are joined and sorted, where a row can have only 1,664 columns.
+    """
     columns = column_list(["pgbr_n", *(column.name for column in staged.columns)])
     is_listed = "pgbr_n IN (SELECT pgbr_n FROM listed)"
     return f"""
@@ -94,9 +97,14 @@ def _rows_query(staged: Staged, numbers: str, limit: int) -> str:
         p AS (
             SELECT 'deleted' AS pgbr_action, {columns} FROM {staged.plan} WHERE {is_listed}
             UNION ALL SELECT 'updated', * FROM o WHERE EXISTS (SELECT FROM n WHERE n.pgbr_n = o.pgbr_n)
-            UNION ALL SELECT 'inserted', * FROM n WHERE NOT EXISTS (SELECT FROM o WHERE o.pgbr_n = n.pgbr_n))
-        SELECT pgbr_n, pgbr_commit, p.pgbr_action, {sample_values("p", staged.names)}::bytea[],
-            {sample_values("n", staged.changed)}::bytea[], ARRAY[{differing(staged)}]::bool[],
-            {title_values(staged)}
-        FROM p JOIN listed USING (pgbr_n) LEFT JOIN o USING (pgbr_n) LEFT JOIN n USING (pgbr_n)
-        ORDER BY pgbr_n"""
+            UNION ALL SELECT 'inserted', * FROM n WHERE NOT EXISTS (SELECT FROM o WHERE o.pgbr_n = n.pgbr_n)),
+        shown AS MATERIALIZED (
+            SELECT pgbr_n, p.pgbr_action, {sample_values("p", staged.names)}::bytea[] AS old_values,
+                {title_values(staged)} AS titles
+            FROM p LEFT JOIN o USING (pgbr_n)),
+        written AS MATERIALIZED (
+            SELECT pgbr_n, {sample_values("n", staged.changed)}::bytea[] AS new_values,
+                ARRAY[{differing(staged)}]::bool[] AS differs
+            FROM o JOIN n USING (pgbr_n))
+        SELECT pgbr_n, pgbr_commit, pgbr_action, old_values, new_values, differs, titles
+        FROM shown JOIN listed USING (pgbr_n) LEFT JOIN written USING (pgbr_n) ORDER BY pgbr_n"""

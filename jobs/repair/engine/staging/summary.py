@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice, zip_longest
+from operator import itemgetter
 from typing import Any
 
 from psycopg import sql
@@ -108,12 +109,16 @@ def sample_rows(session: Session, tables: Sequence[Staged]) -> list[list[Sample]
     for condition in (HAS_CONFLICT, "pgbr_conflict IS NULL AND pgbr_action <> 'none'"):
         results = run_together(session, [_sample_query(staged, condition) for staged in tables])
         for staged, own, result in zip(tables, samples, results, strict=True):
-            own.extend(_sample(staged, row) for row in result.rows)
+            own.extend(_sample(staged, row) for _, *row in sorted(result.rows, key=itemgetter(0)))
     return samples
 
 
 def _sample_query(staged: Staged, condition: str) -> str:
-    """Return the query for the first planned rows that meet a condition, from all groups and reasons."""
+    """Return the query for the first planned rows that meet a condition, from all groups and reasons.
+
+    A sort or a hash join would need one row for several forms, which can have only 1,664 columns. So OFFSET
+    forces nested loops, and the caller sorts by the first value.
+    """
     names = staged.names
     live = staged.live
     current = staged.is_row("p", "l", POSITION_IN_ROWS)
@@ -126,17 +131,22 @@ def _sample_query(staged: Staged, condition: str) -> str:
         order = f"row_number() OVER (PARTITION BY pgbr_conflict ORDER BY {order}), pgbr_n"
     is_another_row = f"p.pgbr_conflict = {sql.quote(REUSED_KEY)} AND o.pgbr_n IS NOT NULL"
     # An insert has no live row, but another row may have taken its key.
+    is_sampled = "pgbr_n IN (SELECT pgbr_n FROM p)"
     return f"""
-        SELECT p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
+        WITH p AS MATERIALIZED (
+            SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}),
+        o AS MATERIALIZED (SELECT * FROM {staged.old} WHERE {is_sampled}),
+        n AS MATERIALIZED (SELECT * FROM {staged.new} WHERE {is_sampled})
+        SELECT p.pgbr_n, p.pgbr_action, p.pgbr_conflict, {sample_values("p", names)},
             CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("o", names)} END,
             CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{differing(staged)}]::bool[] END,
             (SELECT {sample_values("l", names)} FROM {staged.rows} l
                 WHERE {live.same_key("l", "x") if live.key else current}),
             CASE WHEN o.pgbr_n IS NOT NULL THEN {sample_values("n", names)} END,
             {title_values(staged, is_another_row)}, {_whole_values(staged, current)}
-        FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
-        LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
-        LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n"""
+        FROM p LEFT JOIN LATERAL (SELECT * FROM o WHERE o.pgbr_n = p.pgbr_n OFFSET 0) o ON true
+        LEFT JOIN LATERAL (SELECT * FROM n WHERE n.pgbr_n = p.pgbr_n OFFSET 0) n ON true,
+        LATERAL (SELECT {_current_key(staged)}) x"""
 
 
 def _sample(staged: Staged, row: Sequence[Any]) -> Sample:
