@@ -29,7 +29,8 @@ from dashboard.middleware import Middleware
 from jobs.backup.enqueue import DOUBLE_CLICK_WINDOW
 
 MAX_REQUEST_TIME = timedelta(minutes=10)  # After this, the first request's process is assumed to have died.
-WAIT_SECONDS, POLL_SECONDS = 90.0, 0.1  # A pre-flight check can take a minute.
+WAIT_SECONDS = 90.0  # A pre-flight check can take a minute.
+POLL_SECONDS = 0.1
 STILL_RUNNING = "This form was already submitted and has not finished. Check the result before you try again."
 
 

@@ -84,9 +84,10 @@ class _Session(smtplib.SMTP):
             raise OSError(f"STARTTLS failed, so the password was not sent ({reason}). {advice}") from error
 
     def authenticate(self) -> None:
-        user, password = self._server.user, self._server.password
-        if not (user and password):
+        if not self._server.has_password:
             return
+        user = self._server.user
+        password = self._server.password
         if (user + password).isascii():
             self.login(user, password)
             return

@@ -56,7 +56,7 @@ class CopyOutcome:
 
 @dataclass(frozen=True)
 class RetentionPlan:
-    """What retention does now in one storage, by backup id.
+    """The changes that retention makes now in one storage. Copies are identified by their backup's ID.
 
     `revived` are copies in the trash that the policy needs again. `to_trash` are those of `decision.delete`
     that get a grace period.
@@ -264,7 +264,8 @@ def _outcomes(
 ) -> Iterator[CopyOutcome]:
     decision = plan.decision
     expired = [*decision.delete, *past_grace]
-    needed, copy_sources = deletion.needed_by_restores(expired), needed_as_source(expired)
+    needed = deletion.needed_by_restores(expired)
+    copy_sources = needed_as_source(expired)
     for backup_id in [*decision.keep, *expired]:
         copy = copies.get(backup_id)
         if copy is None:

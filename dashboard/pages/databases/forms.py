@@ -269,7 +269,8 @@ def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:
 
 def _kept_ports(before: dict[str, str], hosts: str) -> str:
     """Return the ports for a new list of hosts. Each keeps its own, or takes that of the one it replaces."""
-    old_hosts, old_ports = before.get("host", "").split(","), before.get("port", "").split(",")
+    old_hosts = before.get("host", "").split(",")
+    old_ports = before.get("port", "").split(",")
     ports = []
     for position, host in enumerate(map(str.strip, hosts.split(","))):
         index = old_hosts.index(host) if host in old_hosts else position

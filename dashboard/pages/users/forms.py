@@ -26,7 +26,8 @@ LAST_SUPERUSER_ERROR = (
 )
 INVALID_LOGIN_ERROR = "Incorrect username or password. Both are case-sensitive."
 NEW_TEAM, NO_TEAM = "new", "own"
-LOWER, KEEP = "lower", "keep"
+LOWER = "lower"
+KEEP = "keep"
 
 
 class AccountForm(TypedModelForm[User]):

@@ -285,7 +285,8 @@ def _source_findings(order: RecoveryOrder, plan: RecoveryPlan, found: CheckResul
 
 def _check_source_name(order: RecoveryOrder) -> list[Finding]:
     """Stop for a name that is probably mistyped. It is not certain, because former names are not recorded."""
-    server, name = order.server, order.source_name
+    server = order.server
+    name = order.source_name
     known = set(CatalogNames.objects.filter(server=server).values_list("database_name", flat=True))
     if not name or not known or name in known:  # An imported server has no names.
         return []

@@ -136,13 +136,14 @@ def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None)
         {oid: decode_name(name) for oid, name in schemas},
         {oid: TableRow(schema, decode_name(name), *rest) for oid, schema, name, *rest in tables},
         parse_lsn(lsn),
-        {
-            oid: list(map(CatalogColumn, map(decode_name, names), xids, strict=True))
-            for oid, names, xids in columns
-        },
+        {oid: _columns(names, xids) for oid, names, xids in columns},
         {oid: TableSize(*rest) for oid, *rest, _ in counts},
         {oid: growth for oid, *_, growth in counts},
     )
+
+
+def _columns(names: list[bytes], xids: list[int]) -> list[CatalogColumn]:
+    return [CatalogColumn(decode_name(name), xid) for name, xid in zip(names, xids, strict=True)]
 
 
 def _fetch(conn: Session, oids: Collection[int] | None) -> list[psycopg.Cursor[Any]]:
