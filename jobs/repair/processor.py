@@ -58,7 +58,11 @@ class RepairProcessor:
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
         with as_failure(control):
             row, order, conninfo = control.retry_on_outage(partial(_load_request, job))
-        with as_failure(control, conninfo.secrets), job_directory(job) as folder, keeping_segments(folder):
+        with (
+            as_failure(control, conninfo.secrets),
+            job_directory(job) as folder,
+            keeping_segments(folder, with_headers=True),
+        ):
             if order.is_preview:  # It shows every risk, because applying it accepts none by itself.
                 control.risks = RiskLog()
             run = _Run(job, control, row, order, conninfo, folder)

@@ -1,10 +1,11 @@
-"""Keeping some assembled segments on disk for a job that reads the same WAL several times.
+"""Keeping assembled segments and their records' headers on disk, for a job that reads WAL several times.
 
 The first ones are kept, because each pass would push out the latest before the next pass reaches them.
 """
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -13,8 +14,10 @@ from pathlib import Path
 
 from jobs.models.pitr import WalFile
 from jobs.runtime import scratch
+from pgbr.postgres.wal.walks import Walks
 
-MAX_BYTES = 256 * 2**20
+MAX_BYTES = 2**30
+MAX_HEADER_BYTES = 2**30  # The headers take about a thirteenth of a web application's WAL.
 MIN_FREE_BYTES = 4 * 2**30  # Speed must not take space that the job needs.
 
 
@@ -23,6 +26,7 @@ class _Kept:
     """The segments in `folder` by the stored files from which they were assembled."""
 
     folder: Path
+    walks: Walks
     paths: dict[frozenset[str], Path] = field(default_factory=dict)
     size: int = 0
 
@@ -31,18 +35,25 @@ _kept: ContextVar[_Kept | None] = ContextVar("kept_segments", default=None)
 
 
 @contextmanager
-def keeping_segments(folder: Path) -> Iterator[None]:
-    """Keep segments in a job's directory during the block."""
-    token = _kept.set(_Kept(folder))
-    try:
-        yield
-    finally:
-        _kept.reset(token)
+def keeping_segments(folder: Path, *, with_headers: bool = False) -> Iterator[None]:
+    """Keep segments in a job's directory during the block. Headers pay off if most WAL is read again."""
+    spare_bytes = scratch.free_bytes(folder) - MIN_FREE_BYTES if with_headers else 0
+    with tempfile.TemporaryFile(dir=folder) as headers:
+        token = _kept.set(_Kept(folder, Walks(headers, min(spare_bytes, MAX_HEADER_BYTES))))
+        try:
+            yield
+        finally:
+            _kept.reset(token)
+
+
+def walks() -> Walks:
+    kept = _kept.get()
+    return kept.walks if kept else Walks()
 
 
 def find(files: Iterable[WalFile]) -> Path | None:
     kept = _kept.get()
-    return kept.paths.get(_key(files)) if kept else None
+    return kept.paths.get(segment_key(files)) if kept else None
 
 
 def offer(files: Iterable[WalFile], path: Path) -> None:
@@ -54,9 +65,9 @@ def offer(files: Iterable[WalFile], path: Path) -> None:
     link = kept.folder / f"kept-segment-{kept.size}"
     with suppress(OSError):  # Some file systems have no hard links.
         link.hardlink_to(path)
-        kept.paths[_key(files)] = link
+        kept.paths[segment_key(files)] = link
         kept.size += size
 
 
-def _key(files: Iterable[WalFile]) -> frozenset[str]:
+def segment_key(files: Iterable[WalFile]) -> frozenset[str]:
     return frozenset(file.storage_key for file in files)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Hashable, Iterable
 from pathlib import Path
 
 from jobs.models.pitr import PitrServer, WalFile
@@ -43,7 +43,10 @@ def read_records(
     for start in starts:
         if start not in segments:
             raise damaged(start, "a segment is missing")
-    walker = Walker(span.start, size, server.major or 0, UNNEEDED_KINDS | unneeded)
+    walks = kept_segments.walks()
+    if unneeded:
+        walks = walks.read_only()  # Later readers may need those kinds.
+    walker = Walker(span.start, size, server.major or 0, UNNEEDED_KINDS | unneeded, walks)
     count = max(DOWNLOAD_BYTES // size, 1)
     for first in range(0, len(starts), count):
         group = starts[first : first + count]
@@ -53,7 +56,8 @@ def read_records(
                 control.check()
                 first_page = max(start, span.start - span.start % PAGE_BYTES)
                 wanted = range(first_page, min(start + size, span.stop))
-                yield from _read_segment(path, start, wanted, walker)
+                key = kept_segments.segment_key(segments[start])
+                yield from _read_segment(path, key, start, wanted, walker)
 
 
 def _assemble(segments: dict[int, list[WalFile]], size: int, fetch: Fetch, folder: Path) -> dict[int, Path]:
@@ -74,10 +78,10 @@ def _assemble(segments: dict[int, list[WalFile]], size: int, fetch: Fetch, folde
     return paths
 
 
-def _read_segment(path: Path, start_lsn: int, span: range, walker: Walker) -> Generator[Batch]:
+def _read_segment(path: Path, key: Hashable, start_lsn: int, span: range, walker: Walker) -> Generator[Batch]:
     with path.open("rb") as segment:
         segment.seek(span.start - start_lsn)
         for lsn in span[::PIECE_BYTES]:
-            batch = walker.read(lsn, segment.read(min(PIECE_BYTES, span.stop - lsn)))
+            batch = walker.read(lsn, segment.read(min(PIECE_BYTES, span.stop - lsn)), key)
             if batch.records:
                 yield batch

@@ -14,7 +14,7 @@ from pgbr.postgres.wal.records import SHORT_DATA, split_record
 from pgbr.postgres.wal.replication import EPOCH
 from pgbr.postgres.wal.walker import Batch, file_key
 
-# The kinds of `pgbr.postgres.wal.walker.Header`.
+# The kinds of `pgbr.postgres.wal.records.Header`.
 SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT = 0x0000, 0x0010
 CHECKPOINTS = (SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT)
 PROMOTION = 0x0090  # END_OF_RECOVERY

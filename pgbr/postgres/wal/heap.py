@@ -28,7 +28,7 @@ from pgbr.postgres.wal.rows import HEADER_SIZE_AT, OMITTED_BYTES
 from pgbr.postgres.wal.waldump import UnreadableWal
 from pgbr.postgres.wal.walker import Batch, parsing
 
-# The kinds of `pgbr.postgres.wal.walker.Header`.
+# The kinds of `pgbr.postgres.wal.records.Header`.
 INSERT, DELETE, UPDATE, HOT_UPDATE, CONFIRM, MULTI_INSERT = 0x0A00, 0x0A10, 0x0A20, 0x0A40, 0x0A50, 0x0950
 NEW_PAGE = 0x80  # It may be added to a kind.
 WRITES = frozenset({INSERT, DELETE, UPDATE, HOT_UPDATE, CONFIRM, MULTI_INSERT})

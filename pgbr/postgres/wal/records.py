@@ -45,6 +45,11 @@ ITEMS_AT, ITEM_IS_NORMAL = 24, 1  # in a page
 # The page's number, the flags, the image, its compression, and the data. The image and the data may be empty.
 Block = tuple[int, int, bytes, int, bytes]
 
+# The LSN, the start in `Batch.data`, the length, the transaction, the kind and the file. The kind is 256
+# times the resource manager plus the record's "info". The file means nothing in a record without blocks.
+# This is a plain tuple, because there are millions.
+Header = tuple[int, int, int, int, int, int]
+
 
 @dataclass(frozen=True)
 class Segments:

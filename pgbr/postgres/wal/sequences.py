@@ -14,7 +14,7 @@ from datetime import datetime
 from pgbr.postgres.wal import control_records as control
 from pgbr.postgres.wal.walker import Batch, parsing
 
-SEQUENCE = 0x0F00  # a kind of `pgbr.postgres.wal.walker.Header`
+SEQUENCE = 0x0F00  # a kind of `pgbr.postgres.wal.records.Header`
 ROW = struct.Struct("=q8x?")  # The record ends with last_value, log_cnt and is_called.
 LOGGED_AHEAD = 32  # nextval() logs a position that is this many numbers beyond its cache.
 

@@ -7,7 +7,7 @@ not compute the records' checksums: pg_waldump did when they were stored, and th
 from __future__ import annotations
 
 import struct
-from collections.abc import Container, Iterator
+from collections.abc import Container, Hashable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -19,9 +19,11 @@ from pgbr.postgres.wal.records import (
     PAGE_HEADER_BYTES,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
+    Header,
     image_header_bytes,
 )
 from pgbr.postgres.wal.waldump import UnreadableWal
+from pgbr.postgres.wal.walks import Walk, Walks
 
 PAGE_HEADER = struct.Struct("=2xH4xQI")  # flags, address, bytes that remain of the previous record
 # The length, transaction and kind of a record, and the flags and file of its first block if it has no image.
@@ -32,11 +34,6 @@ PADDING = bytes(HEADER.size + FILE.size)  # It lets the header of the shortest r
 SWITCH = 0x0040
 MAX_RECORD_BYTES = 64 * 2**20
 TRANSACTION_MANAGER = 1
-
-# The LSN, the start in `Batch.data`, the length, the transaction, the kind and the file. The kind is 256
-# times the resource manager plus the record's "info". The file means nothing in a record without blocks.
-# This is a plain tuple, because there are millions.
-Header = tuple[int, int, int, int, int, int]
 
 
 class Batch(NamedTuple):
@@ -77,10 +74,19 @@ class Walker:
     """Splits consecutive pieces of WAL into records, from the first that starts at or after `start_lsn`.
 
     It leaves out most records of the `unneeded` kinds, but none that may have the image of a page.
+    It uses and adds to the `walks` of earlier walkers, which must not have left out more.
     """
 
-    def __init__(self, start_lsn: int, segment_bytes: int, major: int, unneeded: Container[int] = ()) -> None:
+    def __init__(
+        self,
+        start_lsn: int,
+        segment_bytes: int,
+        major: int,
+        unneeded: Container[int] = (),
+        walks: Walks | None = None,
+    ) -> None:
         self._unneeded = unneeded
+        self._walks = walks or Walks()
         self._start_lsn, self._segment_bytes, self._major = start_lsn, segment_bytes, major
         # After a crash, a page with this flag abandons the record that should have continued on it.
         self._abandons = 0x04 if major >= 19 else 0x08
@@ -89,16 +95,23 @@ class Walker:
         self._may_be_padding = True
         self._padding_end = 0
 
-    def read(self, lsn: int, piece: bytes) -> Batch:
+    def read(self, lsn: int, piece: bytes, segment: Hashable = None) -> Batch:
         """Return the records that end in a piece, or raise `UnreadableWal`.
 
         A piece lies within one segment. It starts with a page, and only the last may end inside one.
+        `segment` identifies that segment's content among the `walks`.
         """
         if lsn < self._padding_end:
             return Batch(b"", [])
         data, pages, stop_lsn = self._strip_headers(lsn, piece)
-        records: list[Header] = []
-        stop_lsn = self._walk(data, pages, records) or stop_lsn
+        key = (segment, lsn, len(piece), len(self._unfinished), self._remaining)
+        walk = self._walks.find(key)
+        if walk is None:
+            walk = self._walk(data, pages)
+            self._walks.offer(key, walk)
+        records = walk.records
+        self._remaining = walk.remaining
+        stop_lsn = walk.stop_lsn or stop_lsn
         self._keep_unfinished(data, records)
         if records:
             self._may_be_padding = records[-1][4] == SWITCH
@@ -128,11 +141,12 @@ class Walker:
             pages.append((address + header_bytes, start, end, flags, remaining))
         return b"".join([*parts, PADDING]), pages, stop_lsn
 
-    def _walk(self, data: bytes, pages: list[_Page], records: list[Header]) -> int:
-        """Add the records that start on the pages. Return the first position that has none, or 0."""
+    def _walk(self, data: bytes, pages: list[_Page]) -> Walk:
+        records: list[Header] = []
+        expected = self._remaining
         unpack, add, unneeded = HEADER.unpack_from, records.append, self._unneeded
         for lsn, start, end, page_flags, remaining in pages:
-            if remaining != self._remaining and self._remaining is not None:
+            if remaining != expected and expected is not None:
                 if remaining or not page_flags & self._abandons:
                     raise damaged(lsn, "a record's length contradicts the next page")
                 del records[-1:]
@@ -140,8 +154,7 @@ class Walker:
             while (position := (record_end + 7) & -8) < end:  # Records are aligned to 8 bytes.
                 length, xid, kind, block_flags, file = unpack(data, position)
                 if length < RECORD_HEADER_BYTES:
-                    self._remaining = 0
-                    return position + shift
+                    return Walk(records, 0, position + shift)
                 record_end = position + length
                 # The next page checks a record that continues there, so that one is always kept.
                 if kind in unneeded and not block_flags & MAY_HAVE_IMAGE and record_end <= end:
@@ -150,8 +163,8 @@ class Walker:
                     skipped = image_header_bytes(data[position + IMAGE_INFO_AT], self._major)
                     (file,) = FILE.unpack_from(data, position + FILE_AT + skipped)
                 add((position + shift, position, length, xid, kind & 0xFFF0, file))
-            self._remaining = max(record_end - end, 0)
-        return 0
+            expected = max(record_end - end, 0)
+        return Walk(records, expected, 0)
 
     def _keep_unfinished(self, data: bytes, records: list[Header]) -> None:
         self._unfinished = b""

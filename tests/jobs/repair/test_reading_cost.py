@@ -8,7 +8,7 @@ import pytest
 
 from jobs.pitr.wal import kept_segments
 from jobs.repair.sources.from_transaction import logged_rows
-from pgbr.postgres.wal import heap
+from pgbr.postgres.wal import heap, walker
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
@@ -128,6 +128,27 @@ def test_preview_of_a_set_assembles_each_segment_once(repairs, monkeypatch):
     preview = repairs.repair(*each(*mistakes), "--preview")
     assert preview.repair["result"]["tables"][0]["updated"] == 2
     assert set(assembled.values()) == {1}
+
+
+def test_preview_of_a_set_finds_the_records_of_a_whole_segment_once(repairs, monkeypatch):
+    monkeypatch.setattr(kept_segments, "MIN_FREE_BYTES", 0)
+    shop = repairs.start(f"{ITEMS}; CREATE TABLE busy (id serial)")
+    first = shop.commit("UPDATE items SET n = 7 WHERE id = 1")
+    switch(shop, 1)
+    shop.run("INSERT INTO busy SELECT FROM generate_series(1, 100000)")
+    switch(shop, 1)
+    last = shop.commit("UPDATE items SET n = 7 WHERE id = 2")
+    walked = Counter()
+
+    def walk(self, data, pages, original=walker.Walker._walk):
+        if kept_segments._kept.get() and len(data) > 100_000:
+            walked[pages[-1][0]] += 1
+        return original(self, data, pages)
+
+    monkeypatch.setattr(walker.Walker, "_walk", walk)
+    preview = repairs.repair(*each(first, last), "--preview")
+    assert preview.repair["result"]["tables"][0]["updated"] == 2
+    assert list(walked.values()).count(1) > 0.8 * len(walked) > 10
 
 
 def test_nearby_transaction_that_began_in_an_earlier_segment_is_listed_whole(repairs):

@@ -8,6 +8,7 @@ import pytest
 from pgbr.postgres.wal import heap, walker
 from pgbr.postgres.wal.lsn import format_lsn, parse_lsn, segment_name
 from pgbr.postgres.wal.waldump import UnreadableWal
+from pgbr.postgres.wal.walks import Walks
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.conftest import make_source as make_source
 from tests.jobs.pitr.indexing import MAJORS, flushed_lsn, tools_of
@@ -33,8 +34,8 @@ def crash_inside_a_record(source):
     source.start()
 
 
-def walk(source, start, end, piece_bytes, unneeded=()):
-    reader, found = walker.Walker(start, SEGMENT, source.major, unneeded), []
+def walk(source, start, end, piece_bytes, unneeded=(), walks=None):
+    reader, found = walker.Walker(start, SEGMENT, source.major, unneeded, walks), []
     for lsn in range(start - start % SEGMENT, end, piece_bytes):
         with segment_of(source, lsn).open("rb") as segment:
             piece = os.pread(segment.fileno(), min(piece_bytes, end - lsn), lsn % SEGMENT)
@@ -65,6 +66,14 @@ def test_records_match_pg_waldump_across_a_switch_and_a_crash_inside_a_record(
         for (lsn, _, length, xid, _, file), theirs in zip(found, expected, strict=True):
             assert (length, xid, lsn) == (int(theirs[0]), int(theirs[1]), parse_lsn(theirs[2]))
             assert not theirs[3] or file == walker.file_key(int(theirs[3]), int(theirs[4]))
+
+    for free_bytes in (50_000, SEGMENT):
+        walks = Walks(free_bytes=free_bytes)
+        shorter = walk(source, start, found[len(found) // 3][0], 8192, walks=walks)
+        assert shorter == found[: len(found) // 3]
+        assert walks.free_bytes < free_bytes
+        for piece_bytes in (8192, 2**18, 8192):
+            assert walk(source, start, end, piece_bytes, walks=walks) == found
 
     fewer = {one[0] for one in walk(source, start, end, 8192, heap.UNNEEDED_KINDS)}
     assert len(fewer) < 0.7 * len(found)

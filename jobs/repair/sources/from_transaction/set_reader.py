@@ -26,7 +26,8 @@ from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
 from pgbr.postgres.wal import control_records as records
 from pgbr.postgres.wal import heap
-from pgbr.postgres.wal.walker import Batch, Header, parsing
+from pgbr.postgres.wal.records import Header
+from pgbr.postgres.wal.walker import Batch, parsing
 
 COMMIT = "%d\t%s\t%d\n"  # a line of the file "commits"
 

@@ -18,7 +18,7 @@ from pgbr.postgres.wal.walker import Batch, parsing, split_file_key
 
 STEP = "%X/%X\t%s\t%s\t%s\t%s\t%d\n"
 MOVES = {True: "t", False: ""}
-CREATE_FILE = 0x0210  # a kind of `pgbr.postgres.wal.walker.Header`
+CREATE_FILE = 0x0210  # a kind of `pgbr.postgres.wal.records.Header`
 KINDS = heap.WRITE_KINDS | heap.UNKNOWN_KINDS | {CREATE_FILE}
 VERBS = dict.fromkeys(heap.WRITE_KINDS, "inserted")
 VERBS |= {kind: "updated" for kind in heap.WRITE_KINDS if kind & ~heap.NEW_PAGE in heap.UPDATES}
