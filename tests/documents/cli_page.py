@@ -34,6 +34,8 @@ DESCRIBED = (
 )
 # The page's introduction says that a command has these options, unless its section says otherwise.
 USUAL = ("--json", "--user", "--team")
+# The introduction also says that a command has these if it starts a job.
+WAITING = ("--no-wait", "--timeout")
 # A command on the left refers to the one on the right for the options that both have.
 SHARES_OPTIONS = {
     "database edit": "database add",
@@ -58,14 +60,30 @@ EXPLAINED = {
 }
 # For each command, the sections of guides that explain some of its options. The page only lists those.
 IN_GUIDES = {
-    "backup": {"[labels, pins and expiry](backups.md#labels-pins-and-expiry)": "--label --pin --expire-days"},
+    "backup": {
+        "[labels, pins and expiry](backups.md#labels-pins-and-expiry)": "--label --pin --expire-days",
+        "[risks](risks.md#accept-a-risk)": "--accept",
+    },
     "undo": {"[a repair's conflicts](repair-reference.md#undo)": "--skip-conflicts --keep-column"},
     "pitr routine": {"[alarms](monitoring-reference.md#alarms)": "--mark --dismiss"},
     "pitr transactions": {"[runs](pitr.md#runs-of-similar-transactions)": "--run --ids"},
-    "storage import": {"[a bucket's earlier state](ransomware.md#recover-after-an-attack)": "--as-of"},
+    "storage import": {
+        "[a bucket's earlier state](ransomware.md#recover-after-an-attack)": "--as-of",
+        "[versioned buckets](storage-reference.md#versioned-buckets)": "--include-deleted",
+    },
+    "backups drill": {"[another server](verification.md#limits-of-a-restore-test)": "--at"},
+    "pitr base-backup": {"[incrementals](large-servers.md#incremental-base-backups)": "--incremental"},
+    "database add": {"[tunnels](ssh.md#add-a-database)": "--ssh --ssh-key-file --ssh-host-key"},
+    "storage add": {
+        "[AWS](storage-reference.md#aws-credentials-of-the-host)": "--instance-credentials --storage-class "
+        "--kms-key-id",
+        "[object locks](storage-reference.md#extending-locks)": "--extend-locks",
+    },
     "repair": {
         "[selections](repair.md#select-tables-columns-and-rows)": "--only --column --where --where-new",
+        "[leaving out rows](repair.md#leave-out-rows-or-transactions)": "--leave-out",
         "[periods](repair.md#revert-a-period)": "--until --group",
+        "[replays](repair-reference.md#when-a-revert-needs-a-replay)": "--replay",
         "[writing, as in a restore](#restore-options)": "--keep-days --lock-timeout",
         "[conflicts](repair.md#conflicts)": "--skip-conflicts --keep-column --keep-bookkeeping "
         "--merge-values --keep-audit-rows --keep-table "
@@ -74,8 +92,12 @@ IN_GUIDES = {
     "schedule add": {
         "[retention](schedules.md#retention-gfs)": "--keep-last --keep-days --keep-hourly --keep-daily "
         "--keep-weekly --keep-monthly --keep-yearly --keep-bytes --keep-tested",
+        "[run times](schedules.md#run-times)": "--skip-overlap --skip-missed",
+        "[copies](storage.md#copy-backups-to-several-storages)": "--storage",
+        "[encryption](encryption.md#encrypt-a-schedule)": "--encrypt-to",
         "[re-runs](schedules.md#re-runs-after-transient-failures)": "--rerun-failed --give-way",
         "[refreshes](refresh.md)": "--refresh --refresh-sql --refresh-strict",
+        "[risks](risks.md#accept-a-risk)": "--accept",
         "[health checks](monitoring.md#health-check-urls)": "--health-check-start --health-check-success "
         "--health-check-failure",
     },
@@ -87,10 +109,18 @@ IN_GUIDES = {
         "--allow-unlimited-wal",
         "[recovery settings](recovery-reference.md#recovery-settings)": "--recovery-setting "
         "--reset-recovery-setting --no-enable",
+        "[uploads](large-servers.md#upload-interval)": "--upload-interval",
         "[a shorter retention](recovery-reference.md#shortening-the-retention)": "--delete-now",
+        "[risks](risks.md#accept-a-risk)": "--accept",
     },
     "database edit": {
         "[its settings](databases.md#a-databases-page)": "--protected --target-only --concurrency-limit",
+        "[auto-discovery](databases.md#auto-discovery)": "--discovery --discovery-schedule",
+        "[risks](risks.md#accept-a-risk)": "--accept",
+    },
+    "database delete": {"[risks](risks.md#accept-a-risk)": "--accept"},
+    "database discover": {
+        "[adding them](databases.md#add-all-databases-on-a-server)": "--add --all --schedule"
     },
     "pitr disable": {"[the data and the slot](pitr.md#disable-it)": "--delete-data --slot-dropped"},
     "config apply": {"[pruning](config-file.md#remove-and-rename-objects)": "--prune --name"},
@@ -108,6 +138,10 @@ REPEATED = {
     "--output PATH": (
         r"a file, an existing directory",
         "A file, an existing directory, or - for stdout (default: the current directory).",
+    ),
+    "--accept RISK": (
+        r"go ahead although",
+        "Go ahead although the job has this [risk](risks.md); repeatable.",
     ),
     "--force": (r"overwrite an existing file", "Overwrite an existing file."),
     "--unset OPTION": (
@@ -174,7 +208,8 @@ def _dump() -> list[Action]:
 
 @cache
 def _restore() -> list[Action]:
-    return _without(visible_actions(TargetCommand().create_parser("pgbr", "")), _common())
+    actions = _without(visible_actions(TargetCommand().create_parser("pgbr", "")), _common())
+    return [action for action in actions if not _is_repeated(action)]
 
 
 def _without(actions: Sequence[Action], others: Sequence[Action]) -> list[Action]:
@@ -253,7 +288,7 @@ def _is_repeated(action: Action) -> bool:
     if _usage(action) not in REPEATED:
         return False
     pattern, _ = REPEATED[_usage(action)]
-    return bool(re.match(pattern, action.help or ""))
+    return bool(re.match(pattern, action.help or "", re.IGNORECASE))
 
 
 def _common_options() -> str:
@@ -291,9 +326,11 @@ def _split_repeated(actions: list[Action], other: str) -> tuple[list[Action], st
 
 
 def _split_shared(actions: list[Action]) -> tuple[list[Action], str]:
-    """Return a command's own arguments, and a phrase that refers to the shared ones besides `USUAL`."""
+    """Return a command's own arguments, and a phrase that refers to the shared ones that it must name."""
     own = [action for action in _without(actions, _common()) if not _is_repeated(action)]
-    common = [action for action in _without(actions, own) if action.option_strings[0] not in USUAL]
+    starts_job = any("--no-wait" in action.option_strings for action in actions)
+    implied = USUAL + WAITING if starts_job else USUAL
+    common = [action for action in _without(actions, own) if action.option_strings[0] not in implied]
     phrases = [_names(sorted(common, key=lambda action: action.dest))]
     for title, shared in (("restore", _restore()), ("dump", _dump())):
         missing = _without(shared, own)
