@@ -19,12 +19,15 @@ PAGE = paths.ROOT / "docs" / "config-file.md"
 DESCRIPTIONS = {
     "databases.url": "The connection: a `postgresql://` URL, a JDBC or .NET string, or a psql command.",
     "storages.secret_access_key": "The secret access key.",
-    "storages.extend_locks": "Keep [extending the object locks](storage-reference.md#extending-locks) of "
-    "retained files. Read about the cost and the risks first.",
+    "databases.time_limit_minutes": "As `--time-limit`.",
+    "databases.bandwidth_limit_mb": "As `--bandwidth-limit`.",
+    "databases.discovery.enabled": "As `--discovery`.",
+    "pitr.upload_seconds": "As `--upload-interval`.",
     "schedules.enabled": "Whether the schedule runs.",
     "schedules.options": f"A table of [dump options](backups.md#options): `{'`, `'.join(BY_NAME)}`.",
     "schedules.storages": "Backups are written to the first and copied to the others. Each is a name, or a "
     "table with `name` and its own `keep`. Default: the database's storage.",
+    "channels.events": "As [`--event`](cli.md#channel-add).",
     "channels.enabled": "Whether notifications are sent.",
     "channels.secret": "Signs a webhook's requests: `whsec_` followed by 24 to 64 random bytes in base64. "
     "Default: a random secret, which is not shown.",
@@ -33,23 +36,24 @@ DESCRIPTIONS = {
 LIKE_OPTIONS = {
     "storages": (
         "storage add",
-        "region bucket prefix access_key_id instance_credentials storage_class kms_key_id path_style "
-        "max_parts ssh ssh_host_key account container",
+        "type directory endpoint region bucket prefix access_key_id instance_credentials storage_class "
+        "kms_key_id extend_locks path_style max_parts ssh ssh_host_key account container",
     ),
     "databases": (
         "database edit",
         "sslmode storage protected target_only concurrency_limit discovery.include discovery.exclude "
-        "discovery.schedule",
+        "discovery.schedule ssh_host_key accept",
     ),
     "schedules": (
         "schedule add",
-        "cron timezone skip_missed skip_overlap rerun_failed give_way keep.last keep.days keep.hourly "
-        "keep.daily keep.weekly keep.monthly keep.yearly keep_tested keep_failed drill_every drill_days "
-        "refresh refresh_sql refresh_strict accept",
+        "database cron timezone skip_missed skip_overlap rerun_failed give_way keep.last keep.days "
+        "keep.hourly keep.daily keep.weekly keep.monthly keep.yearly keep_tested keep_failed drill_every "
+        "drill_days refresh refresh_sql refresh_strict accept encrypt_to",
     ),
     "pitr": (
         "pitr enable",
-        "second_storage keep_days base_backup_cron timezone allow_unlimited_wal max_retained_wal",
+        "storage second_storage keep_days base_backup_cron incremental_cron drill_cron timezone "
+        "allow_unlimited_wal max_retained_wal accept",
     ),
 }
 
