@@ -10,9 +10,9 @@ TITLES = {Effect.STOPS: "Risks that stop a job", Effect.UNFINISHED: "Risks that 
 def tables():
     lines = []
     for effect, title in TITLES.items():
-        lines += [f"## {title}", "", "| Name | Meaning | Remedy |", "|---|---|---|"]
+        lines += [f"## {title}", "", "| Name | Meaning |", "|---|---|"]
         for risk in RISKS.values():
             if risk.effect == effect:
-                lines.append(f"| `{risk.name}` | {risk.meaning} | {risk.remedy} |")
+                lines.append(f"| `{risk.name}` | {risk.meaning} |")
         lines.append("")
     return "\n".join(lines)
