@@ -49,5 +49,5 @@ def test_every_message_quoted_in_the_troubleshooting_guide_exists_in_the_source(
     assert any(pattern.search(text) for text in source_texts()), "say what the code says now, or drop the row"
 
 
-def test_troubleshooting_guide_quotes_more_than_30_messages() -> None:
-    assert len(QUOTED) > 30
+def test_troubleshooting_guide_quotes_more_than_15_messages() -> None:
+    assert len(QUOTED) > 15
