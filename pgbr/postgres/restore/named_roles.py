@@ -21,7 +21,6 @@ SUPERUSER_OWNED = ("EVENT TRIGGER", "FOREIGN DATA WRAPPER", "SUBSCRIPTION")
 ORDINARY_SUBSCRIPTIONS_SINCE = 16
 
 _RELEVANT = re.compile(rb"ALTER |GRANT |REVOKE |CREATE (?:POLICY|USER MAPPING) |SET SESSION AUTHORIZATION ")
-_SETTING = re.compile(rb"SET (client_encoding|standard_conforming_strings) = '?(\w+)'?")
 
 
 @dataclass
@@ -89,11 +88,8 @@ def script_roles(
         if _RELEVANT.match(item.text):
             codec = PYTHON_CODECS.get(scanner.encoding, "utf-8")
             _read_statement(item.text.decode(codec, "backslashreplace").replace("\0", ""), flags, named)
-        elif setting := _SETTING.fullmatch(item.text):
-            if setting[1] == b"client_encoding":
-                scanner.encoding = setting[2].decode().upper()
-            else:
-                scanner.standard_strings = setting[2] != b"off"
+        else:
+            scanner.follow_setting(item)
     return named
 
 

@@ -91,3 +91,17 @@ def test_values_before_and_after_a_late_lf_in_a_crlf_script_are_restored_alike(r
     row = completed(restores.take(restores.at(server, name), upload, "new", name))
     assert number(server, name, r"SELECT count(*) FROM notes WHERE body = E'a\nb'") == 2
     assert "mixed" not in " ".join(row.warnings)
+
+
+@pytest.mark.parametrize("options", [{}, {"accept_errors": True}], ids=["default", "continue on error"])
+def test_crlf_and_lf_scripts_in_one_file_are_refused_and_restored_once_joined_as_advised(
+    failing: Failing, options: dict[str, bool]
+) -> None:
+    first, second = crlf((TABLE + inserts("a\nb") + FILLER).encode()), inserts("c\r\nd").encode()
+    restores, name = failing.restores, failing.target("existing")
+
+    failing.take(restores.upload(first + second), "existing", options, "mixed line", "dos2unix", name=name)
+
+    upload = restores.upload(first.replace(b"\r\n", b"\n") + second)
+    completed(restores.take(restores.at(failing.server, name), upload, "existing", name))
+    assert number(failing.server, name, r"SELECT count(*) FROM notes WHERE body IN (E'a\nb', E'c\r\nd')") == 2

@@ -17,6 +17,7 @@ from pgbr.postgres.dumpfiles.archive.toc import MAGIC
 from pgbr.postgres.dumpfiles.normalize.blocks import line_blocks
 from pgbr.postgres.dumpfiles.normalize.encodings import BINARY_AS_TEXT, first_invalid_byte
 from pgbr.postgres.dumpfiles.normalize.layer import Layer
+from pgbr.postgres.dumpfiles.normalize.mixed_endings import CheckedConversion
 
 _ENDINGS = (b"\r\r\r\n", b"\r\r\n", b"\r\n")
 # A carriage return that is certainly not in a value: it follows a comment, a statement or unquoted text.
@@ -35,11 +36,7 @@ class LineEndings(Layer):
     ending: bytes
 
     def apply(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        if self.ending == b"\r":
-            yield from (chunk.replace(b"\r", b"\n") for chunk in chunks)
-            return
-        for block in line_blocks(chunks):
-            yield block.replace(self.ending, b"\n")
+        return iter(CheckedConversion(chunks, self.ending))
 
     @property
     def _name(self) -> str:

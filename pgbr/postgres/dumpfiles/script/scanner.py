@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
@@ -30,6 +31,7 @@ from pgbr.postgres.dumpfiles.script.non_sql import skip_non_sql
 from pgbr.postgres.dumpfiles.script.truncation import HEADER, TruncationDetector
 
 _COMMENTS = (b"/*", b"--")
+_SETTING = re.compile(rb"SET (client_encoding|standard_conforming_strings) = '?(\w+)'?")
 
 _FUNCTION_HEADS = {
     ("CREATE", "FUNCTION"), ("CREATE", "PROCEDURE"),
@@ -224,6 +226,14 @@ class Scanner:
     @encoding.setter
     def encoding(self, name: str) -> None:
         self._source.encoding = name
+
+    def follow_setting(self, item: Statement) -> None:
+        """Apply a statement with which pg_dump changes the parsing, for a consumer that has no server."""
+        if setting := _SETTING.fullmatch(item.text):
+            if setting[1] == b"client_encoding":
+                self.encoding = setting[2].decode().upper()
+            else:
+                self.standard_strings = setting[2] != b"off"
 
     @property
     def in_dump(self) -> bool:

@@ -118,6 +118,37 @@ def test_a_late_lf_in_a_crlf_file_does_not_change_how_the_rest_is_read(wrap: Cal
     assert loaded.warnings == load(crlf(original)).warnings
 
 
+APPENDED = {
+    "a value": inserts("c\r\nd"),
+    "a value like a statement": inserts("c;\r\nd;\r\n", "e"),
+    "the last line": inserts("c", "d\r\ne").rstrip(),
+    "a function": "CREATE FUNCTION f() RETURNS text LANGUAGE sql AS $$\nSELECT 'c\r\nd'\n$$;\n",
+    "CSV": 'COPY notes FROM stdin CSV;\n"c\r\nd"\n\\.\n',
+    "a second dump": dump(FILLER + inserts("c\r\nd")),
+    "old strings": "SET standard_conforming_strings = off;\n" + inserts("it\\'s", "c\r\nd"),
+}
+
+
+@pytest.mark.parametrize("ending", [b"\r\n", b"\r\r\n", b"\r"], ids=ascii)
+@pytest.mark.parametrize("where", APPENDED)
+def test_conversion_is_refused_if_it_would_change_a_value_of_an_appended_lf_file(
+    where: str, ending: bytes
+) -> None:
+    first = dump(FILLER).encode().replace(b"\n", ending)
+    with pytest.raises(UnknownContent, match="mixed line endings"):
+        load(first + APPENDED[where].encode().replace(b"\r\n", ending))
+
+
+def test_appended_lf_file_without_carriage_returns_in_values_is_loaded() -> None:
+    appended = (inserts("a\nb") + FILLER).encode()
+    assert load(crlf(PLAIN) + appended + crlf(PLAIN)).sent == load(PLAIN + appended + PLAIN).sent
+
+
+def test_crlf_outside_of_values_and_lf_after_a_semicolon_in_a_value_are_no_reason_to_refuse() -> None:
+    rest = b"INSERT INTO notes\r\nVALUES ('a');\nINSERT INTO notes VALUES ('b\r\nc;\nd');\r\n"
+    assert load(crlf(PLAIN) + rest).sent == load(PLAIN + rest.replace(b"\r", b"")).sent
+
+
 def test_a_converted_script_is_not_also_said_to_keep_its_carriage_returns() -> None:
     assert "mixed" not in load(crlf(inserts("a;\r\nb").encode())).warnings
 
