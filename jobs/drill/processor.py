@@ -46,12 +46,14 @@ from jobs.drill.result import (
     log_comparison,
 )
 from jobs.drill.statements import adapt_statement, needs_adapting
+from jobs.drill.view_owners import describe_denied_views, failed_refreshes
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import DrillOutcome
 from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import RestoreSource, open_source, prepare_restore, run_restore
 from jobs.restore.request import RestoreRequest, load_backup, load_database
+from jobs.restore.role_sources import read_source_roles
 from jobs.runtime import drill_server
 from jobs.runtime.control import JobControl
 from jobs.runtime.drill_server import DrillServer
@@ -108,6 +110,7 @@ class _Findings:
     compared: FingerprintComparison | None = None
     data: DataComparison | None = None
     gaps: list[str] = field(default_factory=list)
+    defects: list[str] = field(default_factory=list)
     locale: LocaleEffects = field(default_factory=LocaleEffects)
     money_tables: set[str] | None = None  # None if money values were read in the source's locale
 
@@ -212,6 +215,7 @@ def _restore_and_compare(
     request = RestoreRequest(
         sandbox.login, name, "new", flags, backup, None, row, properties=sandbox.properties
     )
+    globals_sql = partial(artifact.read_globals, source.found) if source.stored.has_globals else None
     # The saved roles are never restored, so the pre-flight checks need not compare them with the server's.
     source = replace(source, found=[replace(stored, has_globals=False) for stored in source.found])
     started, found = 0.0, _Findings()
@@ -222,6 +226,9 @@ def _restore_and_compare(
         found.compared = compared.without(sandbox.prepared) if compared else None
         found.data = compare_with_backup(source.stored, loader, destination.conninfo)
         with lock.open_session(dbname) as session:
+            if with_access and failed_refreshes(loader.first_errors):
+                roles = read_source_roles(globals_sql, None, flags)
+                found.defects += describe_denied_views(session, loader.first_errors, roles)
             if sandbox.locale_gap:
                 found.locale = locales.find_locale_effects(session)
             if money_gap:
@@ -291,6 +298,7 @@ def _evaluate(
         compared=found.compared,
         data=found.data,
         gaps=gaps,
+        defects=found.defects,
         locale_dependent=found.locale.rejecting,
         money_tables=found.money_tables,
         selection=RequiredObjects.from_fingerprint(needs.recorded) if is_selective(needs.flags) else None,

@@ -76,6 +76,7 @@ def evaluate_drill(
     data: DataComparison | None = None,
     unlisted: int = 0,
     gaps: Sequence[str] = (),
+    defects: Sequence[str] = (),
     advice: Mapping[str, str] | None = None,
     locale_dependent: Collection[str] = (),
     money_tables: Collection[str] | None = None,
@@ -87,7 +88,7 @@ def evaluate_drill(
     - `errors` are the first failed statements, and `unlisted` is the number of later ones.
     - `compared` is None if the backup has no fingerprint.
     - `data` is the comparison with the rows and large objects in the backup file.
-    - `gaps` are sentences about anything else that rules out a clean pass.
+    - `gaps` are sentences about anything else that rules out a clean pass, and `defects` fail the drill.
     - See `classify_errors` for `locale_dependent`.
     - `money_tables` may have misread money values. It is None if the source's lc_monetary was used.
     - `selection` is None unless the backup has only some of its database's objects.
@@ -108,6 +109,7 @@ def evaluate_drill(
     # What follows from an object outside the backup is always named by an error.
     vague = any(not missing_object(error) for error in excused) or (bool(excused) and selection is None)
     failures = [f"Not restored: {error}" for error in backup_errors]
+    failures += defects
     explained: list[str] = []
     for one in _merge_differences(compared, data):
         misread = one.kind == "table" and one.name in (money_tables or ()) and one.problem == OTHER_CONTENTS

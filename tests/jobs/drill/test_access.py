@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -197,3 +198,30 @@ def test_drill_on_a_users_server_creates_no_roles_there(drills: Drills, make_sho
     with psycopg.connect(server.superuser_url()) as session:
         made = "SELECT FROM pg_roles WHERE rolname ~ '^(shop_rw|pgbr_drill|pgbr_stand_ins)'"
         assert session.execute(made).fetchall() == []
+
+
+@pytest.mark.parametrize("format", ["custom", "plain"])
+def test_drill_fails_until_the_owner_of_a_materialized_view_may_read_its_table(
+    drills: Drills, make_shop: MakeShop, format: str
+) -> None:
+    source = make_shop(
+        """CREATE TABLE t (n int); CREATE MATERIALIZED VIEW v AS TABLE t;
+        ALTER MATERIALIZED VIEW v OWNER TO lead"""
+    )
+    row = drills.take(take(drills, source, format=format))
+    assert row.proof == "failed"
+    assert 'public.v cannot be restored, because its owner "lead"' in str(row.error)
+    (grant,) = re.findall(r"GRANT .*?;", str(row.error))
+    as_superuser(source, grant)
+    assert drills.take(take(drills, source, format=format)).error is None
+
+
+def test_drill_does_not_fail_for_a_view_whose_owner_reads_through_a_group(
+    drills: Drills, make_shop: MakeShop
+) -> None:
+    source = make_shop(
+        """CREATE TABLE t (n int); GRANT SELECT ON t TO shop_rw; CREATE MATERIALIZED VIEW v AS TABLE t;
+        ALTER MATERIALIZED VIEW v OWNER TO web; CREATE MATERIALIZED VIEW idle AS TABLE t WITH NO DATA;
+        ALTER MATERIALIZED VIEW idle OWNER TO lead"""
+    )
+    assert drills.take(take(drills, source)).error is None
