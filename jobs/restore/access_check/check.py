@@ -12,7 +12,11 @@ import psycopg
 from jobs.restore.access_check.compare import Comparison, resolve_roles
 from jobs.restore.access_check.live import OWN_ROLES, add_database, read_access, read_privileges, read_roles
 from jobs.restore.access_check.model import PUBLIC_SCHEMA, DatabaseAccess
-from jobs.restore.access_check.recorded import RecordedAccess
+from jobs.restore.access_check.recorded import (
+    CLOSED_PUBLIC_SCHEMA_SINCE,
+    RecordedAccess,
+    narrow_public_schema,
+)
 from jobs.restore.access_check.report import access_warnings
 from jobs.restore.access_check.risks import GAINED, LOST, as_damage, changed_access, wrong_access
 from jobs.restore.analyze import cancellable_session
@@ -165,6 +169,8 @@ class AccessCheck:
         if major and settings.known:  # The schema's rules depend on the database's owner.
             self._recorded.assume_public_schema(major)
         source = self._recorded.of_objects_in(self._after)
+        if contents.server_major and contents.server_major < CLOSED_PUBLIC_SCHEMA_SINCE:
+            narrow_public_schema(source, self._after)
         if settings.known:
             source.add_database(settings.source)
         else:

@@ -126,6 +126,19 @@ class RecordedAccess:
         return self._objects[self._parse_name(qualified_name)]
 
 
+def narrow_public_schema(source: DatabaseAccess, restored: DatabaseAccess) -> None:
+    """Expect CREATE on the schema public only for the owners of its objects, if PUBLIC has lost it.
+
+    Before version 15, PUBLIC had it by default, which does not show that any other role needs it.
+    """
+    create = Right("CREATE")
+    rules = source.objects.get(PUBLIC_SCHEMA)
+    if rules is None or (PUBLIC, create) not in rules.grants - restored.objects[PUBLIC_SCHEMA].grants:
+        return
+    needed = {(one.owner, create) for name, one in source.objects.items() if name.schema == "public"}
+    source.objects[PUBLIC_SCHEMA] = rules._replace(grants=(rules.grants - {(PUBLIC, create)}) | needed)
+
+
 def parse_policy(statement: str) -> Policy | None:
     """Return the policy that a statement creates, or None for any other statement."""
     found = POLICY.match(statement)
