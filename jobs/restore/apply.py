@@ -228,7 +228,13 @@ def _load_and_promote(
         session_defaults.reset_defaults(lock.maintenance_session, name, destination.tuned)
     # Apply these last: the source's connection limit, for example, could lock this job out.
     differences = settings.apply_settings(
-        lock, spec.settings, spec.mode, name, before, private=spec.scrub is not None
+        lock,
+        spec.settings,
+        spec.mode,
+        name,
+        before,
+        private=spec.scrub is not None,
+        retried=loader.refused_settings,
     )
     if spec.inspect is None:  # They concern only a database that stays.
         loader.warnings += differences

@@ -36,6 +36,7 @@ from pgbr.postgres.dumpfiles.archive.select import format_use_list
 from pgbr.postgres.dumpfiles.normalize.review import review_script
 from pgbr.postgres.dumpfiles.script.errors import Interrupted, ScriptFailed
 from pgbr.postgres.dumpfiles.script.loader import ScriptLoader
+from pgbr.postgres.dumpfiles.script.settings import ScriptSetting
 from pgbr.postgres.restore.causes import Cause, find_cause
 from pgbr.postgres.restore.client import prepare_directory
 from pgbr.postgres.restore.diagnosis import diagnose
@@ -85,6 +86,7 @@ class ArchiveLoader:
     skipped: frozenset[int] = frozenset()  # the dump ids of superuser-only objects and their dependents
     max_errors: int = MAX_ERRORS_SHOWN  # the limit for `first_errors`
     rewrite: Callable[[bytes], bytes | None] | None = None  # see `ScriptLoader`
+    refused_settings: list[ScriptSetting] = field(default_factory=list)  # likewise
     # Called with a temporary database's name once an archive's tables exist, before they get rows.
     before_rows: Callable[[str], None] | None = None
 
@@ -382,6 +384,7 @@ class ArchiveLoader:
                 max_errors=self.max_errors,
                 rewrite=rewrite,
                 pinned=self.plan.formats.settings,
+                refused_settings=self.refused_settings,
             )
             try:
                 run = partial(loader.run, chunks, after_begin=begin)

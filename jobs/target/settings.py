@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
@@ -20,9 +21,11 @@ from pgbr.postgres.database_settings import (
     Change,
     DatabaseSettings,
     changes,
+    from_script,
     printable,
     read_settings,
 )
+from pgbr.postgres.dumpfiles.script.settings import ScriptSetting
 from pgbr.util.text import quote_identifier
 
 
@@ -39,18 +42,21 @@ def apply_settings(
     before: DatabaseSettings | None = None,
     *,
     private: bool = False,
+    retried: Sequence[ScriptSetting] = (),
 ) -> list[str]:
     """Merge the source's settings and grants with the target's in the database `restored`. Return warnings.
 
     `restored` is the target, or the temporary database that will take its name. `before` is the result of
     `state_before_script`. A `private` database gets no grants yet, and a refusal raises `JobFailed`.
+    `retried` has the settings that the script could not make. They are treated like an archive's.
     """
     actual = _read(lock, restored)
-    plan = with_script_effects(plan, before, actual) if before else plan
+    scripted = replace(actual, settings=actual.settings | from_script(retried))
+    plan = with_script_effects(plan, before, scripted) if before else plan
     if mode == "new":
         own = DatabaseSettings.default(actual.owner)
     elif restored == lock.name:
-        own = (before or actual).owned_by(actual.owner)
+        own = (before or scripted).owned_by(actual.owner)
     else:
         own = _read(lock, lock.name).owned_by(actual.owner)
     wanted, differences = merge(plan, own, mode, lock.name)

@@ -16,7 +16,8 @@ from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.dumpfiles.archive.entry import PYTHON_CODECS
 from pgbr.postgres.dumpfiles.archive.sql_tokens import Token, split_statements, tokenize
 from pgbr.postgres.dumpfiles.archive.toc import Toc
-from pgbr.util.text import quote_identifier
+from pgbr.postgres.dumpfiles.script.settings import ScriptSetting
+from pgbr.util.text import quote_identifier, unquote_identifier
 
 PUBLIC = ""
 PRIVILEGES = ("CONNECT", "CREATE", "TEMPORARY")
@@ -228,11 +229,24 @@ def from_archive(toc: Toc) -> DatabaseSettings | None:
     return found
 
 
+def from_script(written: Iterable[ScriptSetting]) -> Settings:
+    """Return the settings that these statements of a script make."""
+    settings = {}
+    for role, name, listed in written:
+        values = []
+        for token in _join_escape_strings(list(tokenize(listed))):
+            if token.kind != "sign" and token.keyword != "NULL":
+                values.append(unquote_identifier(token.value) if token.kind == "word" else token.value)
+        setting = _setting(role, name, tuple(values))
+        settings[setting.key] = setting
+    return settings
+
+
 def _join_escape_strings(statement: list[Token]) -> list[Token]:
     """Turn each E'...' into one token. pg_dump writes these only to double backslashes."""
     joined: list[Token] = []
     for token in statement:
-        if token.kind == "text" and joined and joined[-1] == Token("word", "E"):
+        if token.kind == "text" and joined and joined[-1].keyword == "E":
             joined[-1] = Token("text", token.value.replace("\\\\", "\\"))
         else:
             joined.append(token)

@@ -7,9 +7,17 @@ from typing import Any
 
 import pytest
 
-from pgbr.postgres.database_settings import DatabaseSettings, changes, from_archive, from_manifest
+from pgbr.postgres.database_settings import (
+    DatabaseSettings,
+    changes,
+    from_archive,
+    from_manifest,
+    from_script,
+)
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.script.items import Statement
+from pgbr.postgres.dumpfiles.script.settings import parse_setting
 
 DEFAULT = DatabaseSettings.default("ada")
 
@@ -94,3 +102,20 @@ def test_output_plugins_are_a_list_whichever_pg_dump_wrote_them(written, expecte
 def test_output_plugins_in_a_manifest_keep_their_case():
     found = from_manifest({"owner": "ada", "settings": {"output_plugin_libraries": "pgoutput, Wal2Json"}})
     assert found.settings["", "output_plugin_libraries"].values == ("pgoutput", "Wal2Json")
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        (r"""ALTER ROLE "a""b" IN DATABASE d SET "app.x" TO E'\\''s'""", ('a"b', "app.x", ("\\'s",))),
+        ("""alter database d set Search_Path=Sales,"B", 'c'""", ("", "search_path", ("sales", "B", "c"))),
+        ("ALTER DATABASE d SET session_preload_libraries TO NULL", ("", "session_preload_libraries", ())),
+        (r"ALTER DATABASE d SET app.x TO E'a\nb'", None),
+        ("ALTER DATABASE d SET jit TO DEFAULT", None),
+        ("ALTER ROLE CURRENT_USER IN DATABASE d SET jit TO off", None),
+        ("ALTER ROLE a SET jit TO off", None),
+    ],
+)
+def test_setting_in_a_script_is_read_exactly_or_not_at_all(statement: str, expected: object) -> None:
+    written = parse_setting(Statement(1, statement.encode()))
+    assert list(from_script([written] if written else []).values()) == ([expected] if expected else [])

@@ -53,6 +53,13 @@ def skip_rest_of_line(source: ScriptBuffer) -> None:
     source.advance(end)
 
 
+def has_no_rows(source: ScriptBuffer) -> bool:
+    """Return whether the end marker follows the line break at which `skip_rest_of_line` has stopped."""
+    while len(source.text) - source.start <= _MAX_PARTIAL_END and source.read_more():
+        pass
+    return bool(_END.match(source.text, source.start))
+
+
 def refuse_rest_of_line(source: ScriptBuffer) -> None:
     """Raise `ScriptError` if anything but a comment remains on the current line.
 

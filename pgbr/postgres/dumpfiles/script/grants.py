@@ -16,8 +16,6 @@ from pgbr.util.text import format_names, pluralize
 MAX_SHOWN = 10
 MAX_SHOWN_CHARS = 300
 MAX_ROLES = 1000
-# As pg_dump writes it. Where grants may be skipped for a missing role, its settings may be too.
-ROLE_SETTING = re.compile(rb'ALTER ROLE (?:(?:"[^"]*+")++|[^\s"]++) IN DATABASE ')
 _PRIVILEGE = re.compile(rb"(?:GRANT|REVOKE|ALTER\s+DEFAULT\s+PRIVILEGES)\s", re.IGNORECASE)
 # PUBLIC has these privileges on every new object, and on the schema public.
 _BUILT_IN = (

@@ -11,7 +11,8 @@ class Statement:
 
     If `takes_data` is true, it is a COPY that is followed by any number of `CopyData` items and one
     `CopyEnd`. `standard_strings` (standard_conforming_strings) and `encoding` (client_encoding) are the
-    settings in effect for it, which determine where its string literals end.
+    settings in effect for it, which determine where its string literals end. `is_empty_copy` marks
+    the COPY that pg_dump writes for a table without rows.
     """
 
     line: int
@@ -19,6 +20,7 @@ class Statement:
     takes_data: bool = False
     standard_strings: bool = field(default=True, compare=False)
     encoding: str = field(default="UTF8", compare=False)
+    is_empty_copy: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True)

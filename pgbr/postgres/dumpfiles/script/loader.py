@@ -25,7 +25,7 @@ from pgbr.postgres.dumpfiles.script.errors import (
     format_server_error,
     statement_head,
 )
-from pgbr.postgres.dumpfiles.script.grants import ROLE_SETTING, OptionalGrants, is_privilege_statement
+from pgbr.postgres.dumpfiles.script.grants import OptionalGrants, is_privilege_statement
 from pgbr.postgres.dumpfiles.script.items import (
     Connect,
     CopyData,
@@ -43,7 +43,14 @@ from pgbr.postgres.dumpfiles.script.policy import (
 from pgbr.postgres.dumpfiles.script.result import MAX_MESSAGES, ScriptResult
 from pgbr.postgres.dumpfiles.script.scanner import Scanner
 from pgbr.postgres.dumpfiles.script.session import POLL_SECONDS, RawSession
-from pgbr.postgres.dumpfiles.script.superuser import DROPS_PUBLIC, UNDEFINED, ScriptSkips
+from pgbr.postgres.dumpfiles.script.settings import ScriptSetting, parse_setting
+from pgbr.postgres.dumpfiles.script.superuser import (
+    DROPS_PUBLIC,
+    REFUSED,
+    UNDEFINED,
+    ScriptSkips,
+    is_missing_role,
+)
 from pgbr.postgres.dumpfiles.script.truncation import HEADER
 
 BATCH_BYTES = 1 << 16
@@ -73,6 +80,7 @@ class ScriptLoader:
     - `skips`: if given, superuser-only objects that the server refuses are skipped and recorded in it.
     - `grants`: if given, it selects the privilege statements to run, and records those that fail.
     - `pinned`: settings of the session that stay in effect when the script reconnects.
+    - `refused_settings`: if given, it collects the database's settings that fail, and they are no errors.
 
     The session keeps the script's settings afterwards, and may be closed after a failure.
     """
@@ -95,6 +103,7 @@ class ScriptLoader:
         grants: OptionalGrants | None = None,
         max_errors: int = MAX_MESSAGES,
         pinned: Mapping[str, str] | None = None,
+        refused_settings: list[ScriptSetting] | None = None,
     ) -> None:
         self._connection = connection
         self._single = single_transaction
@@ -102,10 +111,9 @@ class ScriptLoader:
         self._role = role
         self._target_name = target_name
         self._skip = skip
-        self._rewrite = rewrite
-        self._on_stray = on_stray
-        self._skips = skips
-        self._grants = grants
+        self._rewrite, self._on_stray = rewrite, on_stray
+        self._skips, self._grants = skips, grants
+        self._refused_settings = refused_settings
         self._max_errors = max_errors
         self._pinned = {name.encode(): value.encode() for name, value in (pinned or {}).items()}
         self._on_progress = on_progress
@@ -305,11 +313,14 @@ class ScriptLoader:
         tolerated: frozenset[str] = self._skips.tolerated_errors(text) if self._skips else frozenset()
         if in_dump:
             tolerated |= harmless
-        if self._grants and ROLE_SETTING.match(text):
-            self._start(item)
-            with self._handle_errors():
-                if error := self._try(text, UNDEFINED):
-                    self._warn(f"A setting of a role was not restored: {mark_primary(error.diag)}")
+        if self._refused_settings is not None and (setting := parse_setting(item)):
+            error = self._send_cleanup(item, text, REFUSED | UNDEFINED)
+            if error and self._grants and is_missing_role(error):  # The options skip its grants too.
+                self._warn(f"A setting of a role was not restored: {mark_primary(error.diag)}")
+            elif error:
+                self._refused_settings.append(setting)
+        elif item.is_empty_copy:  # It changes nothing, so the role need not be allowed to write.
+            self._send_cleanup(item, text, REFUSED)
         elif tolerated:
             error = self._send_cleanup(item, text, tolerated)
             if error and self._skips:
@@ -360,7 +371,8 @@ class ScriptLoader:
         if guarded:
             self._wire.query(b"SAVEPOINT pgbr")
         try:
-            self._wire.query(text)
+            if self._wire.query(text):
+                self._wire.end_copy()
         except psycopg.Error as error:
             if self._wire.lost or (harmless is not None and error.sqlstate not in harmless):
                 raise

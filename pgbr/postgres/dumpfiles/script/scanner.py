@@ -10,6 +10,7 @@ from itertools import islice
 from pgbr.postgres.dumpfiles.script.buffer import ScriptBuffer, check_statement_size, needs_masking
 from pgbr.postgres.dumpfiles.script.copy_data import (
     copy_direction,
+    has_no_rows,
     read_copy_data,
     refuse_rest_of_line,
     skip_rest_of_line,
@@ -267,8 +268,9 @@ class Scanner:
             # Some versions of psql skip the following lines as data, and others run them.
             raise ScriptError(line, "unexpected text precedes COPY. Remove it.")
         if copy_direction(item) == "in":
-            item = replace(item, takes_data=True)
             skip_rest_of_line(source)
+            is_empty = text.endswith(b" FROM stdin") and has_no_rows(source)
+            item = replace(item, takes_data=True, is_empty_copy=is_empty)
         if text:
             before = self._scan_settings
             yield item
