@@ -109,6 +109,9 @@ def apply_restore(
             plain=loader.contents.format == "plain",
             fixed_options=spec.inspect is not None or spec.scrub is not None,
             single_transaction=loader.plan.single_transaction,
+            rows_only=loader.contents.toc is not None and loader.contents.toc.data_only,
+            target=loader.plan.target,
+            grant_for_view=access.grant_for_view,
         )
         message, values = _with_advice(failure, attempt), _result_columns(loader) | failure.values
         if _is_target_gone(lock, spec):

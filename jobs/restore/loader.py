@@ -42,6 +42,7 @@ from pgbr.postgres.restore.client import prepare_directory
 from pgbr.postgres.restore.diagnosis import diagnose
 from pgbr.postgres.restore.error_parser import MAX_ERRORS_SHOWN, RestoreErrors
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.restore.hints import Attempt
 from pgbr.postgres.restore.progress import RestoreProgress
 from pgbr.postgres.restore.scope import restore_scope
 from pgbr.postgres.restore.superuser import blocked_script_message, candidate_scope, skip_warnings
@@ -395,7 +396,8 @@ class ArchiveLoader:
                 self.lock.check()
                 self.control.check()
                 if skips is not None and isinstance(error, ScriptFailed) and skips.may_explain(error):
-                    raise JobFailed(blocked_script_message(error, skips.refused, self.mode)) from error
+                    attempt = Attempt(mode=self.mode, target=self.plan.target)
+                    raise JobFailed(blocked_script_message(error, skips.refused, attempt)) from error
                 raise
             self.warnings += self.plan.formats.warnings_after_script(session)
         self.errors, self.first_errors = result.errors, result.first

@@ -5,7 +5,6 @@ They read all of a script, so they run only when a restore is requested, and not
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,10 +15,10 @@ from pgbr.postgres.client.connection.session import Session, decode_name, name_b
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.inventory import Inventory
 from pgbr.postgres.introspect.target import TargetFacts
+from pgbr.postgres.restore.hints import PLAIN_NAME
 from pgbr.postgres.restore.superuser import list_labels
 from pgbr.util.text import format_names, quote_identifier
 
-PLAIN_NAME = re.compile(r"\w[\w-]*")
 # The role with the most tables comes first. An extension's tables belong to whoever installed it.
 TABLE_OWNERS = f"""
 SELECT {name_bytes("pg_catalog.pg_get_userbyid(relowner)")} FROM pg_catalog.pg_class c
@@ -106,7 +105,6 @@ class OwnershipCheck:
 
     def _lost_tables(self) -> Finding:
         role = self._application
-        # Other characters would need quoting in a shell, or end the option's markup.
         option = f"`--role {role}`" if PLAIN_NAME.fullmatch(role) else "`--role` with that name"
         remedy = f'To make "{role}" their owner, use {option}.'
         if role not in self._names(HEIRS, self.facts.owner):

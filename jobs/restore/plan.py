@@ -26,6 +26,7 @@ class RestorePlan:
     - `source_privileges`: objects get the source's privileges instead of the target's default privileges.
     - `client` is None for plain SQL.
     - `tuning`: what the target can afford. Its `jobs` applies even where this plan cannot use them.
+    - `target`: the target as the plan found it, which decides the advice after a failure.
     """
 
     via_swap: bool
@@ -40,6 +41,7 @@ class RestorePlan:
     extensions: ExtensionSteps = field(default_factory=ExtensionSteps)
     source_privileges: bool = False
     formats: TextFormats = field(default_factory=TextFormats)
+    target: TargetFacts | None = field(default=None, compare=False, repr=False)
 
     def with_extensions(self, steps: ExtensionSteps) -> RestorePlan:
         """Return this plan with the steps that the dump's extensions need."""
@@ -101,6 +103,7 @@ def plan_restore(
         serial_tables=tuple(".".join(key) for key in unsafe),
         ordered_because=ordered,
         tuning=tuning,
+        target=facts,
     )
 
 

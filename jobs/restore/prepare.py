@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -28,11 +28,13 @@ from jobs.restore.preflight.live_state import (
 from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
 from jobs.restore.preflight.money import FormatCheck
+from jobs.restore.preflight.newer_objects import check_dependents, check_remaining_tables
 from jobs.restore.preflight.outside_objects import missing_objects, outside_risk, script_warning
 from jobs.restore.preflight.privileges import plan_privileges
 from jobs.restore.preflight.run import (
     blocking_findings,
     collect_findings,
+    is_blocked,
     sort_by_severity,
     streaming_finding,
 )
@@ -211,6 +213,8 @@ def run_preflight(
     access = _review_load(result, spec, session, inside)
     found = list(result.findings)
     found += map(Finding.of_risk, _find_risks(result, spec, inside))
+    if inside is not None and tables is None:
+        found += _check_clean(result, spec, inside)
     if flags.disable_triggers and inside is not None and tables is None:
         found += check_repack(inside)
     if streamed:
@@ -287,6 +291,16 @@ def _review_load(
     found += check_schemas(toc, flags, spec.mode, inside, via_swap=plan.via_swap)
     result.plan = plan
     return access
+
+
+def _check_clean(result: PreflightResult, spec: RestoreSpec, inside: Session) -> Iterator[Finding]:
+    flags, toc = result.flags, spec.contents.toc
+    if toc is None or not (flags.clean and flags.restores_definitions) or is_blocked(result.findings):
+        return
+    restored = restore_scope(toc, flags, spec.mode).toc
+    yield from check_dependents(inside, restored, result.facts, flags)
+    if not (flags.tables or spec.table_dump):
+        yield from check_remaining_tables(inside, toc, restored, spec.backup.flags if spec.backup else {})
 
 
 def _find_risks(result: PreflightResult, spec: RestoreSpec, inside: Session | None) -> list[FoundRisk]:

@@ -27,6 +27,7 @@ from jobs.runtime.summaries import ACCESS_PREFIX
 from jobs.target.destination import DestinationSpec
 from jobs.target.settings_plan import SettingsPlan
 from pgbr.postgres.client.errors import PgToolsError, QueryFailed
+from pgbr.postgres.client.server_errors import ErrorFacts
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.archive.toc import major_of
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -108,6 +109,12 @@ class AccessCheck:
             with self._recording_errors():
                 return self._compare(restored)
         return [f"{DID_NOT_FINISH} {self._error}"]
+
+    def grant_for_view(self, refresh: ErrorFacts) -> str:
+        """Return the GRANT for a materialized view that the load could not refresh, or ""."""
+        if self._loader.contents.toc is not None:
+            self._recorded.read_archive(self._loader.contents.toc)
+        return self._recorded.grant_for_view(refresh) if self._loader.flags.restores_owners else ""
 
     def _compare(self, restored: str) -> list[str]:
         lock, flags = self._loader.lock, self._loader.flags

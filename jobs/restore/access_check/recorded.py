@@ -17,10 +17,11 @@ from jobs.restore.access_check.model import (
     Right,
     Rules,
 )
+from pgbr.postgres.client.server_errors import ErrorFacts, quoted_names
 from pgbr.postgres.database_settings import PUBLIC
 from pgbr.postgres.dumpfiles.archive.entry import TextDecoder
 from pgbr.postgres.dumpfiles.archive.toc import RELATIONS, Toc
-from pgbr.util.text import unquote_identifier
+from pgbr.util.text import quote_identifier, unquote_identifier
 
 WORD = r'(?:(?:"[^"]*+")++|[\w$]++)'
 OBJECT = rf'({WORD}(?:\.{WORD})?(?:\((?:"[^"]*+"|[^()"]++)*+\))?)'
@@ -41,6 +42,8 @@ POLICY = re.compile(
     rf"(?:\s++TO\s++({WORD}(?:\s*+,\s*+{WORD})*+))?(.*)",
     re.DOTALL | re.IGNORECASE,
 )
+REFRESH = re.compile(rf"REFRESH MATERIALIZED VIEW {OBJECT}")
+DENIED_RELATION = re.compile(r"^permission denied for (?:(?:foreign )?table|(?:materialized )?view) ")
 RELEVANT_STARTS = (b"ALTER ", b"GRANT ", b"REVOKE ", b"CREATE POLICY ")
 # From this version on, pg_dump assumes that only the database's owner may create objects in that schema.
 CLOSED_PUBLIC_SCHEMA_SINCE = 15
@@ -109,6 +112,16 @@ class RecordedAccess:
         for policy in self._policies:
             access.add_policy(policy)
         return access
+
+    def grant_for_view(self, refresh: ErrorFacts) -> str:
+        """Return the GRANT that a denied REFRESH needs, or "" unless the dump shows the owner and table."""
+        view = REFRESH.match(refresh.statement)
+        owner = self._find(view[1]).owner if view else ""
+        denied = {*quoted_names(refresh.message), DENIED_RELATION.sub("", refresh.message)}
+        tables = [name for name in self._objects if name.item in denied and not name.arguments]
+        if not owner or len(tables) != 1:
+            return ""
+        return f"GRANT SELECT ON {tables[0].quoted} TO {quote_identifier(owner)};"
 
     def _read(self, text: str) -> None:
         if owner := OWNER.match(text):

@@ -38,7 +38,8 @@ def check_version(
     if major <= facts.major:
         yield Finding("ok", f"From PostgreSQL {major} into PostgreSQL {facts.major}")
         return
-    options = Attempt(mode="existing" if facts.exists and not facts.empty else "new").continue_flags
+    mode = "existing" if facts.exists and not facts.empty else "new"
+    options = Attempt(mode=mode, target=facts).continue_flags
     skip = "" if flags.accept_errors else f", or use {options} to skip the statements that fail"
     yield Finding(
         failure_level(flags),

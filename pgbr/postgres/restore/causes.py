@@ -9,7 +9,7 @@ import re
 from enum import Enum, auto
 
 from pgbr.postgres.client.error_messages import MAX_SEARCHED_CHARS
-from pgbr.postgres.client.server_errors import ErrorFacts
+from pgbr.postgres.client.server_errors import ErrorFacts, quoted_names
 
 
 class Cause(Enum):
@@ -26,6 +26,7 @@ class Cause(Enum):
     EXTENSION = auto()
     EXTENSION_COMMENT = auto()
     NOT_OWNER = auto()
+    VIEW_OWNER_DENIED = auto()  # A materialized view is refreshed with its owner's privileges.
     CANNOT_ASSIGN = auto()  # an owner or a privilege
     MISSING_ROLE = auto()
     CANNOT_CREATE = auto()
@@ -108,6 +109,7 @@ BY_TEXT = (
 RUNS_FUNCTIONS = re.compile(
     r"(?:REFRESH|COPY|INSERT|ALTER TABLE|CREATE (?:UNIQUE )?(?:INDEX|TABLE|MATERIALIZED))\b", re.IGNORECASE
 )
+REFRESHED_VIEW = re.compile(r'REFRESH MATERIALIZED VIEW (?:.*\.)?"?(.*?)"?;?')
 QUALIFIED_NAME = re.compile(r"\w\.\w")
 
 
@@ -122,6 +124,10 @@ def find_cause(text: str, facts: ErrorFacts) -> Cause | None:
         cause = next((cause for pattern, cause in BY_TEXT if re.search(pattern, searched)), None)
     if cause is Cause.FOREIGN_KEY and facts.statement.upper().startswith("ALTER TABLE"):
         return Cause.ORPHANED_ROWS
+    if cause is Cause.CANNOT_CREATE and facts.statement.startswith("COPY"):  # The role lacks USAGE.
+        return Cause.NOT_OWNER
+    if cause in (Cause.NOT_OWNER, Cause.CANNOT_ASSIGN, Cause.CANNOT_CREATE) and _is_denied_in_view(facts):
+        return Cause.VIEW_OWNER_DENIED
     return cause
 
 
@@ -129,6 +135,14 @@ def cause_of_denial(statement: str) -> Cause | None:
     """Return what it means that the role may not run this statement, or None if that depends on more."""
     found = (cause for pattern, cause in BY_DENIED_STATEMENT if re.match(pattern, statement, re.IGNORECASE))
     return next(found, None)
+
+
+def _is_denied_in_view(facts: ErrorFacts) -> bool:
+    """Return whether a REFRESH was denied for another object than the view itself."""
+    view = REFRESHED_VIEW.fullmatch(facts.statement)
+    if view is None or facts.source_file not in ("", "aclchk.c"):
+        return False
+    return not facts.message.endswith(f" {view[1]}") and view[1] not in quoted_names(facts.message)
 
 
 def _lacks_search_path(facts: ErrorFacts) -> bool:

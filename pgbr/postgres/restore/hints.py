@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from pgbr.postgres.client.error_messages import MAX_SEARCHED_CHARS, find_hint
 from pgbr.postgres.client.server_errors import ErrorFacts, quoted_names
+from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.causes import Cause, find_cause
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.newer_versions import MAKE_LOGGED, name_conflict_advice
@@ -15,18 +16,55 @@ from pgbr.util.text import quote_identifier
 
 # The errors of pgbr's archive readers end with their own advice.
 OWN_ADVICE = re.compile(r"(?:upload (?:it|the file)|create the dump) again|rows are never skipped")
+# Other characters would need quoting in a shell, or end the option's markup.
+PLAIN_NAME = re.compile(r"\w[\w-]*")
+WRITES_ROWS = re.compile(r"COPY\b|INSERT |SELECT pg_catalog\.setval\(", re.IGNORECASE)
 ASSIGNS_SUPERUSER_OBJECT = re.compile(r"ALTER (?:EVENT TRIGGER|FOREIGN DATA WRAPPER) .* OWNER TO ")
 
 
 @dataclass(frozen=True)
 class Attempt:
-    """How a restore was run. `plain` is true for an SQL script, and `fixed_options` for a drill."""
+    """How a restore was run. `plain` is true for an SQL script, and `fixed_options` for a drill.
+
+    `rows_only` is true for an archive without definitions. Without a `target`, the role is assumed to have
+    CREATEDB and to be no superuser. `grant_for_view` returns the GRANT that a denied REFRESH needs, or "".
+    """
 
     flags: RestoreFlags = field(default_factory=RestoreFlags)
     mode: str = "existing"
     plain: bool = False
     fixed_options: bool = False
     single_transaction: bool = True
+    rows_only: bool = False
+    target: TargetFacts | None = None
+    grant_for_view: Callable[[ErrorFacts], str] = lambda _facts: ""
+
+    @property
+    def is_superuser(self) -> bool:
+        return self.target is not None and self.target.superuser
+
+    @property
+    def may_create_database(self) -> bool:
+        return self.target is None or (self.target.may_create_database and not self.target.confined)
+
+    @property
+    def other_database(self) -> str:
+        """Return the words for a database that is not the target, and that this role can restore into."""
+        if self.may_create_database:
+            return "a new database (`--mode new --as NAME`)"
+        return "another, empty database that an administrator creates (`--mode empty`)"
+
+    @property
+    def role_advice(self) -> str:
+        """Return the clause that gives a restore without owners to the application, or ""."""
+        target = self.target
+        if target is None or self.flags.role or not self.flags.wants_owners:
+            return ""
+        others = target.assumable - {target.user, "pg_database_owner"}
+        if not others or (target.owner == target.user and not target.superuser):
+            return ""
+        role = target.owner if target.owner in others and PLAIN_NAME.fullmatch(target.owner) else "NAME"
+        return f', and add `--role {role}` so that the application owns the objects, not "{target.user}"'
 
     @property
     def creates_database(self) -> bool:
@@ -35,6 +73,8 @@ class Attempt:
     @property
     def continue_flags(self) -> str:
         """Return the options that skip failed statements. An incomplete result must not replace any data."""
+        if not self.may_create_database:  # With this option, the mode "empty" needs a temporary database.
+            return "`--mode existing --continue-on-error` in an empty database"
         if self.mode in ("new", "empty"):
             return "`--continue-on-error`"
         return "`--mode new --as NAME --continue-on-error`"
@@ -50,8 +90,8 @@ class Attempt:
 class Fix:
     """A sentence of advice and the condition under which it helps.
 
-    The text may contain {owner_flags}, {continue_flags}, {set_role} for the SQL name of the option "role",
-    and {role} for that of the role in the server's message.
+    The text may contain the placeholders that `format_advice` fills. {set_role} is the SQL name of the option
+    "role", and {role} that of the role in the server's message.
     """
 
     text: str
@@ -66,10 +106,15 @@ def _assigns_superuser_object(facts: ErrorFacts) -> bool:
     return bool(ASSIGNS_SUPERUSER_OBJECT.match(facts.statement))
 
 
+def _fits_other_database(run: Attempt, facts: ErrorFacts) -> bool:
+    """Return whether another database avoids a denial. A script may write to the tables that it creates."""
+    lacks_table = run.rows_only or (run.plain and WRITES_ROWS.match(facts.statement))
+    return not (run.creates_database or lacks_table)
+
+
 # An error does not show whether the source is partial, so no fix recommends the mode "replace".
-NEW_DATABASE = Fix(
-    "restore into a new database (`--mode new --as NAME`)", lambda run, _: not run.creates_database
-)
+NEW_DATABASE = Fix("restore into {other_database}", lambda run, _: not run.creates_database)
+OWN_ROLE = Fix("omit `--role`", lambda run, _: run.is_superuser and run.flags.role)
 IN_PLACE = Fix(
     "restore tables in place: use an archive with definitions and rows, select them with `--table`, and omit "
     "`--schema-only`, `--data-only` and `--section`",
@@ -82,7 +127,7 @@ WHOLE_TABLES = Fix(
 )
 CORRECT_FILE = Fix("correct the statement in the file", lambda run, _: run.plain and run.creates_database)
 WITHOUT_OWNERS = Fix(
-    "restore without owners and privileges (`{owner_flags}`)",
+    "restore without owners and privileges (`{owner_flags}`){role_advice}",
     lambda run, facts: run.owner_flags and not _is_about(facts, "POLICY"),
 )
 SKIP_OBJECTS = Fix(
@@ -113,6 +158,10 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.DEPENDENTS: (
         "pgbr does not drop dependent objects.",
+        Fix(
+            "back up the target, drop the objects that the error names as dependent, and restore again",
+            lambda run, _: run.mode == "existing",
+        ),
         IN_PLACE,
         WHOLE_TABLES,
         NEW_DATABASE,
@@ -151,11 +200,11 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
         Fix("select the referenced tables too", lambda run, _: run.flags.selects),
         Fix("load the referenced rows first", lambda run, _: run.plain),
         Fix(
-            "connect as a superuser and load all tables with `--disable-triggers`",
+            "{as_superuser}load all tables with `--disable-triggers`",
             lambda run, _: run.flags.data_only and not run.flags.disable_triggers,
         ),
         Fix(
-            "connect as a superuser and load all tables with `--data-only --disable-triggers`",
+            "{as_superuser}load all tables with `--data-only --disable-triggers`",
             lambda run, _: not (run.plain or run.flags.data_only or run.creates_database),
         ),
     ),
@@ -210,22 +259,41 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     Cause.NOT_OWNER: (
         "The object belongs to another role.",
         WITHOUT_ROLE,
-        Fix("connect as its owner or as a superuser"),
+        OWN_ROLE,
+        Fix("connect as its owner or as a superuser", lambda run, _: not run.is_superuser),
+        Fix(
+            "to leave it as it is, remove this statement and any rows of it from the file",
+            lambda run, facts: run.plain and WRITES_ROWS.match(facts.statement),
+        ),
+        Fix(
+            "to leave it as it is, use `--exclude-table PATTERN` or `--exclude-schema PATTERN`",
+            lambda run, facts: not run.plain and WRITES_ROWS.match(facts.statement),
+        ),
         Fix(
             f"{NEW_DATABASE.text} with `{{owner_flags}}`",
-            lambda run, _: not run.creates_database and run.owner_flags,
+            lambda run, facts: _fits_other_database(run, facts) and run.owner_flags,
         ),
-        Fix(NEW_DATABASE.text, lambda run, _: not (run.creates_database or run.owner_flags)),
+        Fix(NEW_DATABASE.text, lambda run, facts: _fits_other_database(run, facts) and not run.owner_flags),
         Fix(WITHOUT_OWNERS.text, lambda run, _: run.creates_database and run.owner_flags),
+    ),
+    Cause.VIEW_OWNER_DENIED: (
+        "A materialized view is filled with its owner's privileges, and that role lacks one.",
+        Fix("grant it in the source, and use a new dump"),
+        Fix("add the GRANT to the file, before this statement", lambda run, _: run.plain),
+        Fix(
+            "use {continue_flags}, then grant it there and run REFRESH MATERIALIZED VIEW",
+            lambda run, _: not run.flags.accept_errors,
+        ),
     ),
     Cause.CANNOT_ASSIGN: (
         "",
         WITHOUT_ROLE,
+        OWN_ROLE,
         WITHOUT_OWNERS,
         Fix("make the new owner a PostgreSQL superuser", lambda _, facts: _assigns_superuser_object(facts)),
         Fix(
             "connect as a superuser or a member of the roles",
-            lambda _, facts: not _assigns_superuser_object(facts),
+            lambda run, facts: not (run.is_superuser or _assigns_superuser_object(facts)),
         ),
     ),
     Cause.MISSING_ROLE: (
@@ -247,12 +315,15 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.CHANGES_ROLES: (
         "The file creates or changes roles.",
-        Fix("connect as a superuser or a role with CREATEROLE, or remove those statements from the file"),
+        OWN_ROLE,
+        Fix("connect as a superuser or a role with CREATEROLE", lambda run, _: not run.is_superuser),
+        Fix("remove those statements from the file"),
     ),
     Cause.NEEDS_SUPERUSER: (
         "",
         WITHOUT_ROLE,
-        Fix("connect as a superuser"),
+        OWN_ROLE,
+        Fix("connect as a superuser", lambda run, _: not run.is_superuser),
         SKIP_OBJECTS,
         Fix(
             "add `--no-publications`",
@@ -348,6 +419,8 @@ def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
     if cause is Cause.OBJECT_EXISTS and (advice := name_conflict_advice(facts)):
         return advice
     explanation, *fixes = ADVICE[cause]
+    if cause is Cause.VIEW_OWNER_DENIED and (grant := attempt.grant_for_view(facts)):
+        explanation += f" It needs: {grant}"
     names = quoted_names(facts.message)
     role = quote_identifier(names[0]) if names else "…"
     sentences: list[str] = []
@@ -357,6 +430,9 @@ def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
         text = fix.text.format(
             owner_flags=attempt.owner_flags,
             continue_flags=attempt.continue_flags,
+            other_database=attempt.other_database,
+            role_advice=attempt.role_advice,
+            as_superuser="" if attempt.is_superuser else "connect as a superuser and ",
             role=role,
             set_role=quote_identifier(attempt.flags.role),
         )

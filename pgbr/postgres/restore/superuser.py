@@ -243,13 +243,13 @@ def blocked_reason(skips: Skips) -> str:
     return f"Tables and their rows are never skipped, and these need them: {list_labels(skips.blocked)}."
 
 
-def blocked_script_message(error: ScriptFailed, refused: Collection[str], mode: str) -> str:
+def blocked_script_message(error: ScriptFailed, refused: Collection[str], attempt: Attempt) -> str:
     """Return the message for a script's statement that failed for lack of an object after some skips."""
     advice = INSTALL_FIRST
     if error.head.upper().startswith("COPY "):  # pg_dump writes it even for an extension's empty table.
         advice += (
             " To do without this table and any rows of it, remove this COPY and its data from the file, or "
-            f"use {Attempt(mode=mode).continue_flags}."
+            f"use {attempt.continue_flags}."
         )
     return (
         f"{str(error).rstrip('.')}. Tables and their rows are never skipped, and this statement probably "

@@ -58,7 +58,8 @@ def test_restore_that_conflicts_with_existing_objects_or_rows_gives_working_advi
     cli: Cli, options: list[str], error: str
 ) -> None:
     backup = cli.backup(cli.target(ORDERS))
-    target = cli.target(ORDERS + OTHER + "INSERT INTO orders VALUES (3); CREATE VIEW v AS TABLE orders")
+    later = "INSERT INTO orders VALUES (3); CREATE FUNCTION f(orders) RETURNS int RETURN 1"
+    target = cli.target(ORDERS + OTHER + later)
     before, name = target.rows(), cli.new_name(target)
 
     assert_advises(cli.fails(backup, target, EXISTING, *options), error, "--table", "--mode new --as NAME")

@@ -92,7 +92,7 @@ def test_pg_restore_errors_are_diagnosed_from_the_catalogs(cli: Cli, german: ser
         ("SELECT", "--schema=public", "already has this object"),
         ("SELECT", "--data-only", "rows with these keys"),
         ("DELETE FROM orders; ALTER TABLE orders ADD CHECK (n > 1)", "--data-only", "Correct the constraint"),
-        ("CREATE VIEW v AS TABLE orders", "--clean", "does not drop dependent objects"),
+        ("CREATE FUNCTION f(orders) RETURNS int RETURN 1", "--clean", "does not drop dependent objects"),
         ("ALTER TABLE orders OWNER TO postgres", "--clean", "Connect as its owner"),
         ("DROP TABLE orders CASCADE; CREATE TABLE other ()", "--data-only", "the definitions too"),
     ]:

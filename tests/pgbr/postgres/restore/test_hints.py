@@ -77,10 +77,11 @@ def test_unrecognized_or_already_explained_restore_errors_get_no_hint() -> None:
 
 
 def test_every_restore_error_cause_is_covered_by_a_sample_message() -> None:
-    # No text identifies these two.
+    # No text identifies these three.
     assert {find_cause(text, ErrorFacts()) for text, _ in ERRORS_AND_HINTS} == set(Cause) - {
         Cause.SEARCH_PATH,
         Cause.ORPHANED_ROWS,
+        Cause.VIEW_OWNER_DENIED,
     }
 
 
