@@ -43,7 +43,9 @@ Reviewed = tuple[Checked[Any], list[str]]
 
 class TargetRequest(RequestBody):
     target_name: str | None = Field(
-        None, description="The target database's name on its server. Default: the one in the URL."
+        None,
+        description="The target database's name on its server. Default: the one in the URL. If that is "
+        "postgres, a migration without a mode creates a database with the source's name.",
     )
     mode: Literal[MODES] | None = Field(  # type: ignore[valid-type]
         None, description="Default: new with `target_name`, otherwise the mode that the check suggests."

@@ -26,6 +26,7 @@ from pgbr.postgres.restore.option_checks import mode_problems
 from pgbr.postgres.restore.options import DEFAULT_PRESET, PRESETS
 
 MAX_KEY_CHARS = 100_000
+MAINTENANCE_DATABASES = ("postgres", "template1")
 
 
 @dataclass(frozen=True)
@@ -80,8 +81,18 @@ def build_migration(
     staged: bool,
     by: User,
 ) -> MigrationOrder:
-    name = choices.name or endpoint_dbname(target, by)
-    return MigrationOrder(source, target, choices.mode, name, dump_options, choices.flags, staged)
+    name, mode = choices.name or endpoint_dbname(target, by), choices.mode
+    if needs_new_database(source, target, choices, by=by):
+        name, mode = endpoint_dbname(source, by), "new"
+    return MigrationOrder(source, target, mode, name, dump_options, choices.flags, staged)
+
+
+def needs_new_database(source: Database | str, target: Database | str, choices: Choices, *, by: User) -> bool:
+    """Return whether a migration's target URL only serves to reach its server, so a new database is meant."""
+    if choices.name or choices.mode not in ("", "new"):
+        return False
+    in_url = endpoint_dbname(target, by)
+    return in_url in MAINTENANCE_DATABASES and in_url != endpoint_dbname(source, by)
 
 
 def build_recovery(

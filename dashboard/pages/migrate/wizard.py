@@ -31,7 +31,7 @@ from jobs.access.secrets import decrypt
 from jobs.connections.conninfo import conninfo_for, parse_connection
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database, MigrationJob
-from jobs.requests.build import Choices, build_migration
+from jobs.requests.build import Choices, build_migration, needs_new_database
 from jobs.restore.check import CheckResult, dated_name, list_database_names, unused_name
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -41,7 +41,6 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.restore.options import MIGRATION_FIELDS
 
 OFFERED_RESTORE_OPTIONS = frozenset(field.name for field in MIGRATION_FIELDS)
-MAINTENANCE_DATABASES = ("postgres", "template1")
 
 
 class MigrationWizard(BaseWizard):
@@ -103,12 +102,10 @@ class MigrationWizard(BaseWizard):
         return forms["target"]["way"].value() not in (None, "", STREAM) or super().is_advanced_open(forms)
 
     def _choices(self, forms: Forms) -> Choices:
-        """Default to a new database if the target's URL only serves to reach its server."""
+        """Give a new database that the user has not named a name that is still free."""
         choices = super()._choices(forms)
-        source, target = (
-            self._conninfo(forms[end].cleaned_data["end"]).dbname for end in ("source", "target")
-        )
-        if choices.name or choices.mode or target not in MAINTENANCE_DATABASES or source == target:
+        source, target = forms["source"].cleaned_data["end"], forms["target"].cleaned_data["end"]
+        if not needs_new_database(source, target, choices, by=self.by):
             return choices
         return replace(choices, name=self.new_database_name(forms))
 

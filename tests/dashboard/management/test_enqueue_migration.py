@@ -10,6 +10,7 @@ from dashboard.management.commands import enqueue_migration
 from dashboard.pages.restore.forms import RestoreOptionsForm
 from jobs.access.secrets import decrypt
 from jobs.models import MigrationJob, QueuedJob
+from tests import servers
 from tests.dashboard.management.conftest import Call
 from tests.dashboard.management.targets import DDL, MakeTarget, Target
 from tests.dashboard.management.targets import make_target as make_target
@@ -141,3 +142,21 @@ def test_enqueue_migration_with_invalid_arguments_explains_why_and_queues_nothin
     assert said.code == 2
     assert expected in said.err
     assert not QueuedJob.objects.exists()
+
+
+@pytest.mark.slow
+def test_migration_enters_the_maintenance_database_only_on_request(
+    call: Call, shop: Target, request: pytest.FixtureRequest
+) -> None:
+    server = servers.private(17)
+    request.addfinalizer(lambda: servers.discard(server))
+
+    def check(*options: str) -> tuple[str, str]:
+        target = server.superuser_url("postgres")
+        said = call("enqueue_migration", "--from", "shop", "--to", target, "--check", "--json", *options)
+        assert said.objects, said.err
+        return said.objects[0]["mode"], said.objects[0]["target_name"]
+
+    assert check() == ("new", shop.name)
+    assert check("--mode", "new") == ("new", shop.name)
+    assert check("--mode", "empty") == ("empty", "postgres")
