@@ -2,7 +2,8 @@
 
 Every rendering of a page has another masked CSRF token, so equal content means the same form on the same
 page. A browser shows only the last response, so the second request gets the redirect and the messages of the
-first. A form that is answered with a page, such as one with errors, may be submitted again.
+first. A form that is answered with a page, such as one with errors, may be submitted again. For those,
+`once.js` ignores the second click.
 
 Submissions are recorded in the session table, which all web processes share and upkeep purges. Their keys do
 not match `SESSION_KEY_PATTERN`, so no cookie can name one.
