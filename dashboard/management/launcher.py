@@ -17,6 +17,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NoReturn
@@ -62,8 +63,10 @@ class ChildProcesses:
     process is killed.
     """
 
-    def __init__(self, bind: str) -> None:
-        self._commands = {"web server": ["web", "--bind", bind], "worker": ["runworker"]}
+    def __init__(self, listener: int) -> None:
+        """`listener` is the file descriptor of the web server's socket."""
+        self._listener = listener
+        self._commands = {"web server": ["web", "--bind", f"fd://{listener}"], "worker": ["runworker"]}
         if env.log_level() == "info":
             # Gunicorn would announce its address before anyone can log in.
             self._commands["web server"] += ["--log-level", "warning"]
@@ -78,6 +81,8 @@ class ChildProcesses:
         _load_common_code()
         for name, arguments in self._commands.items():
             self._running[name] = _fork_command(arguments)
+            if name == "web server":  # No other process may keep the port.
+                os.close(self._listener)
         self._pipe = WakePipe(*WATCHED_SIGNALS)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, WATCHED_SIGNALS)
         return self
@@ -92,12 +97,11 @@ class ChildProcesses:
     def wait_until_listening(self, host: str, port: int) -> bool:
         """Wait until the web server accepts connections. Return False if pgbr stops before that."""
         while not self._stopping and not self._exited:
-            try:
-                socket.create_connection((host, port), timeout=1).close()
-            except OSError:
-                self._pause(POLL_SECONDS)
-            else:
+            with suppress(OSError), socket.create_connection((host, port), timeout=1) as probe:
+                probe.shutdown(socket.SHUT_WR)
+                probe.recv(1)  # This returns when the web server has accepted and closed the connection.
                 return True
+            self._pause(POLL_SECONDS)
         return False
 
     def wait(self, check: Callable[[], None]) -> int:
@@ -170,10 +174,7 @@ def exec_launcher(base_url: str, bind: str, home: Path | None, *, stop_database:
 def main(base_url: str, bind: str, home: str, at_exit: str) -> int:
     """Run the web server and the worker, and return the exit code: 0 if a shutdown was requested."""
     host, _, port = bind.rpartition(":")
-    with ChildProcesses(bind) as children:
-        if children.wait_until_listening(host, int(port)):
-            _print_welcome(base_url)
-        code = children.wait(partial(restart_if_crashed, Path(home)) if home else lambda: None)
+    code = _supervise(base_url, host, int(port), home)
     if home and at_exit == "stop":
         try:
             server.stop(Path(home))
@@ -184,6 +185,19 @@ def main(base_url: str, bind: str, home: str, at_exit: str) -> int:
         stop = command("embedded-db stop")
         print(f"Stopped. The embedded database is still running. To stop it, run `{stop}`.", flush=True)
     return code
+
+
+def _supervise(base_url: str, host: str, port: int, home: str) -> int:
+    try:
+        # Holding the port proves that pgbr is what answers there. It may have been taken since `run` checked.
+        listener = socket.create_server((host, port))
+    except OSError:
+        notice(f"{host}:{port} is already in use. Stop that process, or choose another port.", logging.ERROR)
+        return 2
+    with ChildProcesses(listener.detach()) as children:
+        if children.wait_until_listening(host, port):
+            _print_welcome(base_url)
+        return children.wait(partial(restart_if_crashed, Path(home)) if home else lambda: None)
 
 
 def restart_if_crashed(home: Path) -> None:

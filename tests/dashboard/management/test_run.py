@@ -15,6 +15,7 @@ import pytest
 from bench.processes import children
 from dashboard.management.launcher import listen_address
 from jobs.models import WorkerProcess
+from pgbr.invocation import SUPERVISE, child_argv
 from pgbr.postgres.servers.free_port import free_port
 from tests.dashboard.management.conftest import Call
 from tests.processes import read_proc
@@ -122,6 +123,19 @@ def test_run_command_refuses_to_start_and_names_the_port_that_is_in_use(manage: 
 
     assert said.code == 2
     assert f"127.0.0.1:{port} is already in use" in said.err
+
+
+def test_no_login_link_is_printed_if_the_port_is_taken_while_the_tables_are_created() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as holder:
+        bind = f"127.0.0.1:{holder.getsockname()[1]}"
+        launcher = child_argv(SUPERVISE, f"http://{bind}", bind, "", "keep")
+        said = subprocess.run(
+            launcher, cwd=CHECKOUT, env=process_environment(), capture_output=True, text=True, check=False
+        )
+
+    assert "/login/" not in said.stdout
+    assert f"{bind} is already in use" in said.stderr
+    assert said.returncode == 2
 
 
 @pytest.mark.parametrize(
