@@ -23,7 +23,7 @@ from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import as_job_failure, first_line
-from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome, ScratchFull
+from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome, ScratchFull, UserSqlFailed
 from jobs.runtime.risk_log import RiskStop
 from jobs.runtime.steps_left import StepLeft, record_steps_left
 from jobs.runtime.summaries import warnings_of
@@ -188,7 +188,7 @@ def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome |
 def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
     """Return a failure's message with advice for the server's error behind it."""
     for error in exception_chain(failure):
-        if isinstance(error, ScratchFull | OSError | StoreError):  # No server is to blame.
+        if isinstance(error, UserSqlFailed | ScratchFull | OSError | StoreError):  # No server is to blame.
             return str(failure)
         if isinstance(error, LoadFailed):
             return with_restore_hint(str(failure), attempt, error.facts, error.cause)

@@ -41,6 +41,10 @@ class FailedAtTarget(JobFailed):
     """
 
 
+class UserSqlFailed(JobFailed):
+    """A statement that the user wrote is wrong, so neither the dump nor the target is to blame."""
+
+
 class ScratchFull(JobFailed):
     """The disk of the worker's temporary directory is full, and not that of the user's server."""
 

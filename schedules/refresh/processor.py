@@ -30,7 +30,7 @@ from jobs.restore.request import RestoreRequest, load_backup
 from jobs.restore.scrubbed_target import unscrubbed_by_address
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
-from jobs.runtime.interface import JobFailed, Outcome
+from jobs.runtime.interface import JobFailed, Outcome, UserSqlFailed
 from jobs.target.destination import save_history
 from jobs.target.lock import TargetLock
 from jobs.target.same_database import is_same_database
@@ -39,6 +39,7 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
+from pgbr.postgres.client.server_errors import exception_chain
 from pgbr.postgres.dump.standby import Standby
 from pgbr.postgres.dumpfiles.script.items import Statement
 from pgbr.postgres.introspect.server import system_identifier
@@ -108,6 +109,8 @@ class RefreshProcessor:
             failure.args = (str(failure).replace(BLOCKED_ADVICE, NEEDS_EXTENSION),)
             if any(option.name != "accept" for option in options_named(str(failure))):
                 failure.args = (f"{failure} {NO_OPTIONS}",)
+            if any(isinstance(error, UserSqlFailed) for error in exception_chain(failure)):
+                failure.args = (f"{failure} {_correction(refresh.schedule)}",)
             if stopping := [risk.name for risk in control.risks.found.values() if risk.stops]:
                 failure.args = (f"{failure} {_lasting_acceptance(refresh.schedule, stopping)}",)
             raise
@@ -135,6 +138,12 @@ def _load(job: Job) -> Refresh:
     # Another schedule may scrub the same target.
     risks = [] if script else unscrubbed_by_address(conninfo, schedule.user_id)
     return Refresh(request, source, schedule.refresh_address, script, schedule, risks)
+
+
+def _correction(schedule: Schedule) -> str:
+    """Return a sentence with the command that replaces a schedule's refresh SQL."""
+    edit = f"{command('schedule edit')} {shlex.quote(schedule.name)} --refresh-sql FILE"
+    return f"An admin can correct the SQL with `{edit}`."
 
 
 def _lasting_acceptance(schedule: Schedule, stopping: list[str]) -> str:

@@ -24,6 +24,7 @@ CONTROLS = {
     "edit_database --sslmode": ("TLS mode", ""),
     "edit_schedule --accept": ("Edit", "schedule"),
     "edit_schedule --refresh": ("Edit", "schedule"),
+    "edit_schedule --refresh-sql": ("Edit", "schedule"),
     "edit_schedule --rerun-failed": ("Edit", "schedule"),
     "enable_pitr": ("Enable point-in-time recovery", "database"),
     "enable_pitr --no-enable --recovery-setting": ("Settings for the temporary server: {}", "server"),

@@ -24,7 +24,7 @@ from jobs.restore.refresh.script import (
 from jobs.restore.refresh.triggers import TriggerGuard
 from jobs.risks.found import FoundRisk
 from jobs.runtime.errors import first_line
-from jobs.runtime.interface import JobFailed
+from jobs.runtime.interface import JobFailed, UserSqlFailed
 from jobs.runtime.steps_left import note_unchecked
 from jobs.target.create import owner_of
 from jobs.target.settings_plan import SettingsPlan
@@ -51,6 +51,8 @@ SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND NOT rolsuper AND rolnam
 # With row_security off, a policy that would hide rows from the SQL is an error instead.
 BEGIN_SCRIPT = "SELECT set_config('row_security', 'off', false), set_config('search_path', %s, false)"
 SET_SETTING = "SELECT set_config(%s, %s, false)"
+# The SQLSTATEs of errors that correct SQL can meet too: connections, conflicts, resources, locks and crashes.
+SERVER_TROUBLE = ("08", "40", "53", "55P03", "57", "58", "XX")
 
 
 class RefreshFlags(RestoreFlags):
@@ -200,7 +202,8 @@ def run_script(loader: ArchiveLoader, name: str, script: Sequence[Statement], se
                 )
                 if name in message or script_warnings(item.text.decode()):
                     message += f" {TEMPORARY_NAME_ADVICE}"
-                raise JobFailed(message) from None
+                is_sql_wrong = error.sqlstate and not error.sqlstate.startswith(SERVER_TROUBLE)
+                raise (UserSqlFailed if is_sql_wrong else JobFailed)(message) from None
         if session.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
             raise JobFailed("The refresh SQL left a transaction open. Add COMMIT.")
 
