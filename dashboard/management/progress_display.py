@@ -19,7 +19,13 @@ from dashboard.management.results import no_worker_message
 from dashboard.management.text import format_seconds, format_size, printable
 from jobs.history import listing
 from jobs.history.listing import JobView
-from jobs.runtime.progress_state import blocked_message, blocking_message, cancel_advice, displayed_share
+from jobs.runtime.progress_state import (
+    blocked_message,
+    blocking_message,
+    cancel_advice,
+    displayed_share,
+    outage_message,
+)
 
 POLL_SECONDS = 0.3
 LINE_SECONDS = 10.0
@@ -87,6 +93,8 @@ def format_progress(view: JobView) -> str:
     if blocked_message(progress):
         seconds = progress["blocked"].get("seconds")
         return "blocked by a lock" + (f" for {format_seconds(seconds)}" if isinstance(seconds, int) else "")
+    if outage := outage_message(progress):
+        return printable(f"waiting for storage: {outage}")
     parts = [str(progress.get("phase") or "running")]
     if isinstance(progress.get("bytes"), int | float) and progress["bytes"]:
         parts.append(format_size(int(progress["bytes"])))

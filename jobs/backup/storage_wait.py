@@ -32,9 +32,9 @@ def wait_for_storage(job: Job, control: JobControl, storage: Storage, store: Sto
         except StoreError as error:
             if error.transient:
                 waited = True
-                progress = {"phase": f"waiting for the storage {storage.name!r}"}
+                control.progress.update({"phase": f"waiting for the storage {storage.name!r}"})
                 log = f"{error} The backup waits for up to {settings.STORAGE_RETRY_SECONDS:.0f} s."
-                control.retry_on_outage(partial(finish.save_progress, job, progress=progress, log=log))
+                control.retry_on_outage(partial(finish.save_progress, job, log=log))
             raise
 
     try:
@@ -42,6 +42,8 @@ def wait_for_storage(job: Job, control: JobControl, storage: Storage, store: Sto
     except StoreError:
         control.check()
         raise
+    finally:
+        control.progress.update({})
     if waited:
         control.retry_on_outage(partial(finish.save_progress, job, progress=None, log=""))
     return waited

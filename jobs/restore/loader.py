@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
+from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -447,7 +448,8 @@ class ArchiveLoader:
                 child.kill()
 
         with self._pg_restore(path, dbname=None) as child:
-            thread = threading.Thread(target=push, args=[child], daemon=True)
+            # The context lets the thread report a storage's outage.
+            thread = threading.Thread(target=push, args=[child], daemon=True, context=copy_context())
             if path is None:
                 thread.start()
             while chunk := child.stdout.read(READ_BYTES):

@@ -40,13 +40,14 @@ class ProgressState:
 
     `moved_at` is a `time.monotonic` value. Hold `saving` from `as_json` until the result is written, so that
     an older state cannot overwrite a newer one. `copied` has the fraction of its rows that a dump has read
-    of each table in progress.
+    of each table in progress. `outage` is the error of a storage that the job is waiting for.
     """
 
     def __init__(self) -> None:
         self.moved_at = time.monotonic()
         self.lock_wait: LockWait | None = None
         self.blocking: Blocking | None = None
+        self.outage = ""
         self.copied: dict[str, float] = {}
         self.saving = threading.Lock()
         self._figures: dict[str, Any] = {}
@@ -75,6 +76,8 @@ class ProgressState:
                 progress["blocked"] = self.lock_wait.as_json()
             if blocking := self.blocking:
                 progress["blocking"] = asdict(blocking) | {"message": blocking.message}
+            if outage := self.outage:
+                progress["outage"] = {"message": outage}
             return progress
 
 
@@ -94,6 +97,11 @@ def blocked_message(progress: object) -> str:
 def blocking_message(progress: object) -> str:
     """Return the description of the sessions that wait for the job in a `progress` column, or ""."""
     return _message(progress, "blocking")
+
+
+def outage_message(progress: object) -> str:
+    """Return the error of the storage that the job is waiting for in a `progress` column, or ""."""
+    return _message(progress, "outage")
 
 
 def cancel_advice(job_id: UUID) -> str:

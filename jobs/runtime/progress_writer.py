@@ -10,13 +10,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, Protocol
 
 from django.db.utils import Error
 
 from jobs.metadata.connections import shared_connection
+from jobs.metadata.sql import sanitize_text
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.runtime.control import JobControl, Stop
@@ -76,6 +77,17 @@ def _report(job: Job, control: JobControl, work: ProgressSource, done: threading
             control.stop(Stop.LOST)
         except Error as error:
             log.debug("progress not written: %s", error, extra=job.log_fields)
+
+
+def save_outage(job: Job, control: JobControl, error: str) -> None:
+    """Show a storage's error in the job's progress, or remove it if `error` is ""."""
+    state, message = control.progress, sanitize_text(error)
+    if message == state.outage:
+        return
+    state.outage = message
+    # The job's other writes detect a lost claim, and wait for the metadata database.
+    with suppress(ClaimLost, AlreadyEnded, Error), state.saving, shared_connection():
+        finish.save_progress(job, progress=state.as_json())
 
 
 class ByteMeter:

@@ -20,7 +20,9 @@ from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, VerdictU
 from jobs.runtime.private_details import with_details
 from jobs.runtime.processor import Processor
 from jobs.runtime.progress_state import blocking_message
+from jobs.runtime.progress_writer import save_outage
 from jobs.runtime.risk_log import RiskLog
+from pgbr.storage.retry import report_outages
 from pgbr.util.private_text import hide, shorten
 
 # How many times a worker that is shutting down tries to write a result during a database outage.
@@ -94,7 +96,10 @@ class JobRun:
     def _work(self) -> None:
         if not self.job.begun:
             self._write(partial(finish.start, self.job))
-        with self._processor.work(self.job, self.control) as outcome:
+        with (
+            report_outages(partial(save_outage, self.job, self.control)),
+            self._processor.work(self.job, self.control) as outcome,
+        ):
             self._size = outcome.columns.get("size")
             columns = with_details(outcome.columns) | self.control.risks.columns()
             self._write(partial(finish.complete, self.job, outcome.also, **columns))

@@ -22,6 +22,7 @@ MAX_CORRUPTION_RETRIES = 3
 STOP_POLL_SECONDS = 0.25  # a cancel or shutdown ends a wait within this many seconds
 
 _single_attempt = ContextVar("single_attempt", default=False)
+_on_outage: ContextVar[Callable[[str], None]] = ContextVar("on_outage", default=lambda _: None)
 
 
 @contextmanager
@@ -31,6 +32,16 @@ def single_attempt() -> Iterator[None]:
     Unlike a store with a short retry period, this keeps the usual timeout for each response.
     """
     with set_during(_single_attempt, True):
+        yield
+
+
+@contextmanager
+def report_outages(report: Callable[[str], None]) -> Iterator[None]:
+    """Make each `Retrier` that this thread creates call `report`, from whichever thread uses it.
+
+    The argument is the error before a wait, and "" after a success or when the retries end.
+    """
+    with set_during(_on_outage, report):
         yield
 
 
@@ -44,6 +55,7 @@ class Retrier:
     def __init__(self, budget: float, stop: StopCheck) -> None:
         self._budget = budget
         self._stop = stop
+        self._report = _on_outage.get()
         self._lock = threading.Lock()
         self._outage_start: float | None = None
 
@@ -74,6 +86,7 @@ class Retrier:
         """Record a success, which ends the current outage and resets the time budget."""
         with self._lock:
             outage_start, self._outage_start = self._outage_start, None
+        self._report("")
         if outage_start is not None:
             logger.info("The storage is reachable again after %.1f s.", time.monotonic() - outage_start)
 
@@ -87,6 +100,7 @@ class Retrier:
             first = self._outage_start is None
             self._outage_start = now if self._outage_start is None else self._outage_start
             left = self._outage_start + self._budget - now
+        self._report(str(error) if left > 0 else "")
         if left <= 0:
             raise type(error)(f"{error} Gave up after {self._budget:.0f} s.", transient=True) from error
         if first:

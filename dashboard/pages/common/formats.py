@@ -14,7 +14,7 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from dashboard.pages.common.option_labels import with_labels
-from jobs.runtime.progress_state import blocked_message
+from jobs.runtime.progress_state import blocked_message, outage_message
 from jobs.runtime.summaries import format_problems
 from pgbr.postgres.dump.scope import BASE_BACKUP, Scope
 from pgbr.storage.base import FOREVER
@@ -157,9 +157,13 @@ def outcome(row: Any, shown: str | None = None) -> SafeString:
     """Return a job's status badge, noting whether it is blocked, unfinished or undone."""
     if row.status == "running" and blocked_message(row.progress):
         return blocked()
+    if row.status == "running" and outage_message(row.progress):
+        return status("warning", "waiting for storage")
     undone = f"{row.status}, undone" if getattr(row, "undone_at", None) else None
     if getattr(row, "unfinished", False):
         return unfinished(is_undone=bool(undone))
+    if getattr(row, "lacks_valid_copy", False):
+        return status("failed", "no valid copy")
     # Earlier releases recorded no risk for this.
     if row.status == "completed" and not undone and getattr(row, "source_changed", False):
         return status("warning", "completed, source changed")

@@ -9,7 +9,7 @@ from typing import Any
 from dashboard.pages.common import formats
 from jobs.kinds import REPAIRS
 from jobs.models import BackupJob, HistoryRow, MigrationJob, WritingRow
-from jobs.runtime.progress_state import blocked_message, blocking_message, displayed_share
+from jobs.runtime.progress_state import blocked_message, blocking_message, displayed_share, outage_message
 from pgbr.postgres.dump.flags import DumpFlags
 
 PHASE_LABELS = {
@@ -48,7 +48,8 @@ class JobProgress:
     `share` is the completed fraction, or None if it is unknown. `figures` holds the formatted statistics that
     are shown next to the progress bar. `blocked` describes the lock that the job is waiting for, if any.
     `lock_timeout` is a backup's lock wait timeout in seconds, or 0 if it has none or the job is not a backup.
-    `blocking` describes the sessions that are waiting for the job, if any.
+    `blocking` describes the sessions that are waiting for the job, if any. `outage` is the error of a
+    storage that the job is waiting for.
     """
 
     share: float | None
@@ -59,6 +60,7 @@ class JobProgress:
     blocked: str
     lock_timeout: float
     blocking: str = ""
+    outage: str = ""
 
     @property
     def percent(self) -> str:
@@ -87,6 +89,7 @@ def job_progress(row: HistoryRow) -> JobProgress:
         blocked=blocked_message(progress),
         lock_timeout=_lock_timeout(row),
         blocking=blocking_message(progress),
+        outage=outage_message(progress),
     )
 
 
@@ -104,7 +107,7 @@ def _format_statistics(progress: dict[str, Any]) -> Any:
     if rate:
         yield f"{formats.size(rate)}/s"
     left = _valid_number(progress.get("eta"))
-    if left is not None and not blocked_message(progress):
+    if left is not None and not blocked_message(progress) and not outage_message(progress):
         yield f"about {formats.duration(left)} left" if left >= 1 else "nearly done"
     done, total = _valid_number(progress.get("tables_done")), _valid_number(progress.get("tables"))
     if done is not None and total:
