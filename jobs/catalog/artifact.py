@@ -7,17 +7,21 @@ import hashlib
 import json
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
+from django.db.utils import Error
+
 from jobs.access.secrets import decrypt
 from jobs.catalog import copies
 from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, SETTINGS, SETTINGS_KEY
 from jobs.catalog.overwrites import earlier_version_advice
-from jobs.catalog.storages import store_for
+from jobs.catalog.storages import is_reachable_here, store_for
 from jobs.catalog.usable_copies import lost_message, no_survivor_message
+from jobs.metadata.connections import release_connection
 from jobs.models import BackupCopy, BackupJob, Upload
 from jobs.models.storage import CopyState
 from jobs.runtime.interface import JobFailed
@@ -33,6 +37,7 @@ from pgbr.postgres.dumpfiles.archive.inputs import close_chunks
 from pgbr.postgres.dumpfiles.normalize.cluster import require_choice
 from pgbr.storage.base import (
     ObjectInfo,
+    ObjectMissing,
     StopCheck,
     Store,
     StoreError,
@@ -88,13 +93,33 @@ class BackupFile:
 
         Raise `BackupFileCorrupt` if the size differs, or `StoreError` if the file is inaccessible.
         """
-        info = self.store.stat(self.key)
-        if info.size != self.size:
-            raise BackupFileCorrupt(
-                f"{self.location}: the file has {info.size} bytes, but {self.size} were stored. It was "
-                f"modified or truncated; do not rely on it.{self.overwrite_advice()}"
-            )
+        with self.recording_damage():
+            info = self.store.stat(self.key)
+            if info.size != self.size:
+                raise BackupFileCorrupt(
+                    f"{self.location}: the file has {info.size} bytes, but {self.size} were stored. It was "
+                    f"modified or truncated; do not rely on it.{self.overwrite_advice()}"
+                )
         return info
+
+    @contextmanager
+    def recording_damage(self) -> Iterator[None]:
+        """Stop counting the copy as good if the block finds its file missing or corrupt, and re-raise."""
+        try:
+            yield
+        except (ObjectMissing, BackupFileCorrupt) as error:
+            # The reader needs the storage's error. If this write fails, the next scan finds the damage.
+            with suppress(Error), release_connection():
+                self._record_damage(error)
+            raise
+
+    def _record_damage(self, error: StoreError) -> None:
+        if self.copy is None or not is_reachable_here(self.copy.storage):
+            return
+        if isinstance(error, ObjectMissing):
+            copies.mark_missing(self.copy.id, copies.describe_missing(error))
+        else:
+            copies.mark_corrupt(self.copy.id, str(error))
 
     def read(self, start: int = 0, *, stop: StopCheck = never_stop) -> Iterator[bytes]:
         return self.store.read(self.key, start, stop=stop)

@@ -25,13 +25,15 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
 from jobs.models.storage import CopyState
 from jobs.queue.job import Job
 from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.storage.base import ObjectMissing, Store, StoreError
+from pgbr.storage.base import ObjectHidden, ObjectMissing, Store, StoreError
 from pgbr.storage.object_names import globals_key, manifest_key
 from pgbr.storage.retry import single_attempt
 
 if TYPE_CHECKING:  # Light commands import this module, and run no job.
     from jobs.runtime.control import JobControl
 
+MISSING_PREFIX = "The file is missing"  # The error of every missing copy starts with this.
+NOT_FOUND = f"{MISSING_PREFIX} from its storage. It was deleted outside pgbr, or the disk is not mounted."
 CORRUPT_RECHECK_DELAY = timedelta(minutes=1)
 # How long a request may still reach the storage after its sender has died or timed out.
 MAX_IN_FLIGHT_TIME = timedelta(minutes=3)
@@ -127,6 +129,20 @@ def mark_corrupt(copy_id: UUID, error: str) -> None:
     BackupCopy.objects.filter(id=copy_id, state=CopyState.GOOD).update(
         state=CopyState.FAILED, claim_id=None, error=error, next_attempt_at=Now() + CORRUPT_RECHECK_DELAY
     )
+
+
+def mark_missing(copy_id: UUID, problem: str = NOT_FOUND) -> None:
+    """Stop using a valid copy until its file is back. `problem` starts with `MISSING_PREFIX`."""
+    BackupCopy.objects.filter(id=copy_id, state=CopyState.GOOD).update(
+        state=CopyState.FAILED, claim_id=None, next_attempt_at=None, error=problem
+    )
+
+
+def describe_missing(error: ObjectMissing) -> str:
+    """Return the error to record for a copy whose file is missing."""
+    if isinstance(error, ObjectHidden):
+        return f"{MISSING_PREFIX} from the bucket's listing. {error}"
+    return NOT_FOUND
 
 
 def discard_unfinished(copy: BackupCopy, *, settled: bool = False) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
@@ -20,8 +21,8 @@ from jobs.errors import Conflict, NotFound
 from jobs.metadata.connections import close_unless_in_transaction
 from jobs.models import BackupCopy, BackupJob, Storage
 from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.storage.base import Store, StoreError
-from pgbr.storage.object_names import safe_name
+from pgbr.storage.base import StoreError
+from pgbr.storage.object_names import ENCRYPTED_SUFFIX, safe_name
 
 # Keep retries of an unreachable storage short: a user is waiting, and occupies a web server thread.
 RETRY_SECONDS = 5.0
@@ -35,9 +36,11 @@ def require_good_copies(backup: BackupJob) -> list[BackupCopy]:
     return found
 
 
-def open_store(copy: BackupCopy) -> Store:
-    """Return the `Store` that holds a copy. Raise `CannotDecrypt` if its secret is unreadable."""
-    return store_for(copy.storage, retry_seconds=RETRY_SECONDS).including_hidden()
+def open_copy(copy: BackupCopy) -> BackupFile:
+    """Return a copy's file after checking its size. Raise `StoreError` or `CannotDecrypt`."""
+    stored = copy_backup_file(copy, retry_seconds=RETRY_SECONDS)
+    stored.require_size()
+    return stored
 
 
 def download_any_copy(
@@ -63,7 +66,8 @@ def download_any_copy(
             stored = copy_backup_file(copy)
             close_unless_in_transaction()  # A download can take hours and must not hold a connection.
             stored.require_size()
-            read(stored)
+            with stored.recording_damage():
+                read(stored)
         except (StoreError, CannotDecrypt) as error:
             on_skip(copy, error)
         else:
@@ -78,6 +82,15 @@ def download_filename(backup: BackupJob, copy: BackupCopy) -> str:
     stored = copy.storage_key.rsplit("/", 1)[-1]
     extension = stored.rsplit("_", 1)[-1].partition(".")[2] or "dump"
     return f"{safe_name(backup.database_name)}_{moment:%Y%m%dT%H%M%SZ}.{extension}"
+
+
+def decryption_command(path: str | None) -> str:
+    """Return the command that decrypts a downloaded backup, or its standard input if `path` is None."""
+    age = "age --decrypt --identity KEY_FILE"
+    if path is None:
+        return age
+    plain = path.removesuffix(ENCRYPTED_SUFFIX) if path.endswith(ENCRYPTED_SUFFIX) else f"{path}.decrypted"
+    return f"{age} {shlex.join(['--output', plain, path])}"
 
 
 def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:

@@ -13,11 +13,11 @@ from datetime import datetime
 
 from django.db.models import Exists, OuterRef, QuerySet
 
-from jobs.catalog.copies import mark_corrupt
+from jobs.catalog.copies import NOT_FOUND, mark_corrupt
 from jobs.catalog.digest import Digest
 from jobs.catalog.lost_wal import CORRUPT_REASON, MISSING, mark_copies_lost, mark_lost
 from jobs.catalog.storages import store_for
-from jobs.catalog.sweep.task import NOT_FOUND, missing_copies
+from jobs.catalog.sweep.task import missing_copies
 from jobs.models import BackupCopy, Storage
 from jobs.models.pitr import WalCopy, WalFile, WalGap
 from jobs.models.storage import CopyState

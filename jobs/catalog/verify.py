@@ -21,9 +21,9 @@ from django.db.utils import Error
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
 from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader, copy_backup_file
-from jobs.catalog.copies import good_copies, mark_corrupt, private_keys_for
+from jobs.catalog.copies import describe_missing, good_copies, mark_corrupt, mark_missing, private_keys_for
 from jobs.catalog.storages import unreachable_storage_ids
-from jobs.catalog.sweep.task import mark_missing, request_sweep
+from jobs.catalog.sweep.task import missing_copies, request_sweep
 from jobs.catalog.usable_copies import not_lost
 from jobs.errors import NotFound, ServiceError
 from jobs.metadata.connections import release_connection
@@ -130,7 +130,7 @@ def verify_copy(
         log.warning("a copy is corrupt: %s", error, extra={"job": copy.backup_id})
         return VerifyResult(str(error))
     except ObjectMissing as error:
-        return _record_unverified(copy, str(error), is_missing=True)
+        return _record_missing(copy, error)
     except StoreInterrupted:
         raise
     except (StoreError, CannotDecrypt) as error:
@@ -175,19 +175,28 @@ def _count_tables(stored: BackupFile, stop: StopCheck) -> int | None:
     return None if toc is None else sum(entry.has_data for entry in toc.entries)
 
 
-def _record_unverified(copy: BackupCopy, problem: str, *, is_missing: bool = False) -> VerifyResult:
+def _record_unverified(copy: BackupCopy, problem: str) -> VerifyResult:
     if copy.state == CopyState.FAILED:
         return VerifyResult(problem)
     if not _update_copy(copy, verify_error=problem, verify_wanted=False, verify_after=Now() + RETRY_DELAY):
         return VerifyResult("The copy was deleted during verification.")
     log.warning("%s could not be verified: %s", copy.storage_key, problem, extra={"job": copy.backup_id})
-    if is_missing:
-        with release_connection():
-            if copy.backup.is_base_backup:  # The recovery windows must not wait for a worker.
-                mark_missing(copy.id)
-                if good_copies(copy.backup):
-                    problem += " A worker copies it again if the other storage has it intact."
-            request_sweep(copy.storage)  # The sweep marks this copy as missing and checks the others.
+    return VerifyResult(problem)
+
+
+def _record_missing(copy: BackupCopy, error: ObjectMissing) -> VerifyResult:
+    problem = str(error)
+    if copy.state == CopyState.FAILED:
+        return VerifyResult(problem)
+    with release_connection():
+        mark_missing(copy.id, describe_missing(error))
+        missing = missing_copies().filter(id=copy.id)
+        if not missing.update(verify_error=problem, verify_wanted=False, verify_after=Now() + RETRY_DELAY):
+            return VerifyResult("The copy was deleted during verification.")
+        if copy.backup.is_base_backup and good_copies(copy.backup):
+            problem += " A worker copies it again if the other storage has it intact."
+        request_sweep(copy.storage)  # Other files may be missing too.
+    log.warning("%s could not be verified: %s", copy.storage_key, error, extra={"job": copy.backup_id})
     return VerifyResult(problem)
 
 

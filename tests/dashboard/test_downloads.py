@@ -90,7 +90,8 @@ def test_download_of_a_truncated_file_returns_503_and_of_a_missing_file_404(ada:
     path.write_bytes(CONTENT[:-1])
     response = ada.client.get(url_of(ada))
     assert response.status_code == 503
-    assert "Do not rely on this copy" in response.content.decode()
+    assert "do not rely on it" in response.content.decode()
+    ada.backup.copies.update(state="good")
     path.unlink()
     assert ada.client.get(url_of(ada)).status_code == 404
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -15,11 +14,15 @@ from dashboard.management.base import Refused, UserCommand
 from dashboard.management.output_file import STDOUT, add_output_options, destination, new_file
 from dashboard.management.text import format_size, printable
 from jobs.catalog.artifact import BackupFile, VerifyingReader, copy_backup_file
-from jobs.catalog.download import download_any_copy, download_filename, require_good_copies
+from jobs.catalog.download import (
+    decryption_command,
+    download_any_copy,
+    download_filename,
+    require_good_copies,
+)
 from jobs.history.listing import backup_as_dict
 from jobs.models import BackupCopy, BackupJob
 from pgbr.storage.base import StoreError, never_stop
-from pgbr.storage.object_names import ENCRYPTED_SUFFIX
 
 
 class Command(UserCommand):
@@ -95,11 +98,7 @@ def _write_verified(file: BinaryIO, stored: BackupFile) -> None:
 
 
 def _decryption_advice(path: str | None) -> str:
-    age = "age --decrypt --identity KEY_FILE"
-    if path is None:
-        return f"The backup is encrypted. To decrypt it with your private key, pipe it to `{age}`."
-    plain = path.removesuffix(ENCRYPTED_SUFFIX) if path.endswith(ENCRYPTED_SUFFIX) else f"{path}.decrypted"
+    verb = "pipe it to" if path is None else "run"
     return (
-        "The backup is encrypted. To decrypt it with your private key, run "
-        f"`{age} {shlex.join(['--output', plain, path])}`."
+        f"The backup is encrypted. To decrypt it with your private key, {verb} `{decryption_command(path)}`."
     )

@@ -19,7 +19,7 @@ from django.utils.safestring import SafeString
 from dashboard.pages.backups import detail
 from dashboard.pages.backups.delete import TrashFilter, confirm_move_to_trash, confirm_permanent_delete
 from dashboard.pages.common import formats
-from dashboard.pages.common.backup_helpers import alert_mark, can_download
+from dashboard.pages.common.backup_helpers import alert_mark, can_download, note_lost_files
 from dashboard.pages.common.base import SEARCH_SCOPE_HELP, current_user, visible_row
 from dashboard.pages.common.bulk_delete import (
     BACKUP_LIST_URL_NAME,
@@ -69,6 +69,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         changelist, alerts = super().get_changelist_instance(request), OpenAlerts()
         for row in changelist.result_list:
             row.open_alert = alerts.of(row)
+        note_lost_files(changelist.result_list)
         return changelist
 
     # Columns
@@ -116,6 +117,8 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
             return ""
         restore = formats.link_button("Restore …", reverse("admin:jobs_backupjob_restore", args=[backup.pk]))
         download = formats.link_button("Download", reverse("download-backup", args=[backup.pk]))
+        if detail.has_encrypted_file(backup):  # Its page has the command that decrypts the file.
+            download = formats.link_button("Download …", self.detail_url(backup))
         return formats.row_buttons(*([] if backup.is_base_backup else [restore]), download)
 
     # List actions

@@ -13,13 +13,15 @@ from django.utils import timezone
 from django.utils.safestring import SafeString
 
 from dashboard.pages.common import formats
-from dashboard.pages.common.backup_helpers import can_download, display_toolset
+from dashboard.pages.common.backup_helpers import can_download, display_toolset, note_lost_files
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.restore.source import SourceDisplay
 from jobs.backup.notes import password_note, standby_note
 from jobs.backup.parallelism import would_benefit
 from jobs.catalog import deletion, trash
 from jobs.catalog.backup_queries import good_backups
+from jobs.catalog.copies import good_copies
+from jobs.catalog.download import decryption_command, download_filename
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.catalog.open_alerts import OpenAlerts
@@ -43,6 +45,7 @@ BASE_BACKUP_DESCRIPTION = "A copy of all the server's files, as a tar archive co
 
 
 def backup_context(backup: BackupJob) -> dict[str, Any]:
+    note_lost_files([backup])
     words, command = describe_backup_options(backup)
     shown = describe_copies(backup)
     manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
@@ -62,6 +65,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
         "offsite_warning": None if backup.is_base_backup else warnings.get(backup.pk),
         "recipients": source_recipients(backup),
         "encrypted": has_encrypted_file(backup),
+        "decrypt_command": _decrypt_command(backup),
         "needs_key": needs_private_key(backup),
         "can_download": can_download(backup),
         "can_browse": SourceDisplay(backup).has_contents,
@@ -83,6 +87,12 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
 def has_encrypted_file(backup: BackupJob) -> bool:
     """Return whether the backup's file is encrypted, without loading its manifest, which lists defer."""
     return (backup.storage_key or "").endswith(ENCRYPTED_SUFFIX)
+
+
+def _decrypt_command(backup: BackupJob) -> str:
+    """Return the command that decrypts the backup's download, or "" if none is needed."""
+    found = good_copies(backup) if has_encrypted_file(backup) else []
+    return decryption_command(download_filename(backup, found[0])) if found else ""
 
 
 def _file_type(backup: BackupJob) -> str:

@@ -27,7 +27,7 @@ from dashboard.server.pool import leave_pool
 from jobs.access.audit import record_action
 from jobs.access.roles import token_of
 from jobs.catalog import expired_runs
-from jobs.catalog.download import download_filename, open_store, require_good_copies
+from jobs.catalog.download import download_filename, open_copy, require_good_copies
 from jobs.models import BackupCopy, BackupJob
 from jobs.runtime.request_limits import ConcurrencyLimit, TooManyRequests
 from jobs.services import NotFound, visible_to
@@ -130,13 +130,8 @@ def _serve_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase
 
 
 def _serve_copy(request: HttpRequest, backup: BackupJob, copy: BackupCopy) -> HttpResponseBase:
-    store = open_store(copy)
-    size = store.stat(copy.storage_key).size
-    if size != copy.size:
-        raise StoreError(
-            f"{copy.storage.name}, {copy.storage_key}: expected {copy.size} bytes but found {size}. "
-            "The file was modified or truncated. Do not rely on this copy."
-        )
+    stored = open_copy(copy)
+    size = stored.size
     headers = {"Accept-Ranges": "bytes", "ETag": f'"{copy.sha256}"'}
     unchanged = request.headers.get("If-Range", headers["ETag"]) == headers["ETag"]
     try:
@@ -154,7 +149,7 @@ def _serve_copy(request: HttpRequest, backup: BackupJob, copy: BackupCopy) -> Ht
     user = current_user(request)
     with ExitStack() as slot:
         slot.enter_context(download_limit.acquire(user))
-        chunks = store.read(copy.storage_key, start, end)
+        chunks = stored.store.read(copy.storage_key, start, end)
         first = next(chunks, b"")  # Read before the headers are sent, so that an error can be reported.
         if start == 0:  # A resumed download is not recorded again.
             record_action(user, "download", backup, storage=copy.storage.name, bytes=end)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from django.urls import reverse
@@ -20,6 +21,13 @@ def can_download(backup: BackupJob) -> bool:
     """Return whether the backup is completed and has a good copy, even if it is in the trash."""
     good = (copy for copy in backup.copies.all() if copy.state == "good")
     return backup.status == "completed" and any(not copy.storage.lost_at for copy in good)
+
+
+def note_lost_files(backups: Iterable[BackupJob]) -> None:
+    """Mark the completed backups whose copies are all unusable, so that their badge says so."""
+    for backup in backups:
+        is_stored = backup.status == "completed" and bool(backup.copies.all())
+        backup.lacks_valid_copy = is_stored and not can_download(backup)  # type: ignore[attr-defined]
 
 
 def display_toolset(version: str) -> Toolset:

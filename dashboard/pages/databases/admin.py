@@ -21,6 +21,7 @@ from dashboard.health.problems import Scope
 from dashboard.health.protection import is_only_target, protections
 from dashboard.pages.backups.wizard import backup_wizard
 from dashboard.pages.common import formats
+from dashboard.pages.common.backup_helpers import note_lost_files
 from dashboard.pages.common.base import EditableAdmin, current_user
 from dashboard.pages.common.bulk_delete import confirm_bulk_delete
 from dashboard.pages.common.confirm import Confirmation
@@ -281,6 +282,9 @@ class DatabaseAdmin(EditableAdmin[Database]):
 
     def detail_context(self, request: HttpRequest, row: Database, tab: str = "change") -> dict[str, Any]:
         backups = BackupJob.objects.filter(database=row, trashed_at=None).order_by("-created_at")
+        recent = backups.defer("log", "manifest").prefetch_related("copies__storage")
+        recent = recent[: MAX_LISTED if tab == "backups" else MAX_RECENT]
+        note_lost_files(recent)
         return {
             "tab": tab,
             "tabs": TABS,
@@ -291,7 +295,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
             "login": _connection_user(row),
             "public_key": tunnel_key_line(row),
             "seen": discovery_state(row),
-            "recent": backups.defer("log", "manifest")[: MAX_LISTED if tab == "backups" else MAX_RECENT],
+            "recent": recent,
             "good_scope": scope_of(getattr(row, "good_flags", None)),
             "waiting": _queued_backups(row),
         }

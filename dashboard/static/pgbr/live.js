@@ -13,6 +13,7 @@ import { startAsking } from "./unsaved.js";
 const HIDDEN = 4000; // milliseconds after which a hidden tab closes its stream
 const POLL = 5000;
 const POLL_OTHERS = 10000;
+const POLL_ALL = 30000; // events report only jobs, but a copy can fail and a file can go missing without one
 const RETRIES = [500, 2000, 5000, 10000]; // milliseconds before reconnecting; jitter can double them
 const FULL = 15000; // the same delay after a 503 response without Retry-After
 const PATIENCE = 10000; // timeout in milliseconds for diagnosing a refused stream
@@ -186,6 +187,7 @@ if (!document.hidden) claimStream();
 open();
 setInterval(() => { if (!over && !isLive() && !document.hidden && regions().length) catchUp(); }, POLL);
 setInterval(() => { if (!over && !document.hidden) refreshPolled(); }, POLL_OTHERS);
+setInterval(() => { if (!over && !document.hidden) refreshAll(); }, POLL_ALL);
 document.addEventListener("visibilitychange", () => (document.hidden ? hide() : show()));
 addEventListener("pagehide", leave);
 addEventListener("pageshow", (event) => { if (event.persisted) show(); });

@@ -102,6 +102,9 @@ class SourceCopy:
         except StoreInterrupted:
             raise
         except StoreError as error:
+            if isinstance(error, ObjectMissing):
+                with release_connection():
+                    copies.mark_missing(self.copy_id, copies.describe_missing(error))
             raise UnusableSource(str(error)) from error
         if problem := self.expected.difference(size, digest.hexdigest()):
             self._fail_as_corrupt(problem)

@@ -16,6 +16,7 @@ from django.utils import timezone
 
 from jobs.catalog import deletion
 from jobs.catalog.copier.same_location import is_probe
+from jobs.catalog.copies import MISSING_PREFIX, describe_missing, mark_missing
 from jobs.catalog.lost_wal import missing_wal
 from jobs.catalog.overwrites import earlier_version_advice
 from jobs.catalog.storages import is_disabled, store_for, unreachable_storage_ids
@@ -28,13 +29,11 @@ from jobs.metadata.sql import sanitize_text
 from jobs.models import BackupCopy, Storage
 from jobs.models.storage import CopyState, Origin
 from pgbr.crypto.fernet import CannotDecrypt
-from pgbr.storage.base import ObjectHidden, ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
+from pgbr.storage.base import ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
 from pgbr.storage.object_names import is_pitr_key, normalize_prefix
 from pgbr.util import shutdown
 
-MISSING_PREFIX = "The file is missing"  # The error of every missing copy starts with this.
 LEGACY_MISSING_PREFIX = "The object is gone"  # Rows written by earlier versions start with this instead.
-NOT_FOUND = f"{MISSING_PREFIX} from its storage. It was deleted outside pgbr, or the disk is not mounted."
 SWEEP_INTERVAL, RETRY_INTERVAL = timedelta(days=1), timedelta(hours=1)
 LEASE = Lease("swept_at", SWEEP_INTERVAL, interval=SWEEP_INTERVAL)
 PAGE_SIZE = 500
@@ -228,13 +227,6 @@ def detect_missing(storage: Storage, store: Store, seen: set[UUID]) -> None:
                 mark_missing(copy_id, problem)
 
 
-def mark_missing(copy_id: UUID, problem: str = NOT_FOUND) -> None:
-    """Stop using a valid copy until its file is back. `problem` starts with `MISSING_PREFIX`."""
-    BackupCopy.objects.filter(id=copy_id, state=CopyState.GOOD).update(
-        state=CopyState.FAILED, claim_id=None, next_attempt_at=None, error=problem
-    )
-
-
 def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None:
     """Mark missing copies as valid if they are back, as after a remount. Raise `StoreError`."""
     with release_connection():
@@ -252,10 +244,8 @@ def check_object(store: Store, copy: BackupCopy) -> str | None:
     """Return what is wrong with a copy's file, or None. Record whether a delete marker hides it."""
     try:
         info = store.including_hidden().stat(copy.storage_key)
-    except ObjectHidden as error:
-        return f"{MISSING_PREFIX} from the bucket's listing. {error}"
-    except ObjectMissing:
-        return NOT_FOUND
+    except ObjectMissing as error:
+        return describe_missing(error)
     if info.size != copy.size:
         problem = f"{MISSING_PREFIX} or was modified: it has {info.size} bytes, but {copy.size} were stored."
         return problem + earlier_version_advice(store, copy.storage_key)

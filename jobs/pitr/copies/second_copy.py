@@ -24,10 +24,10 @@ from django.utils import timezone
 
 from jobs.catalog import deletion
 from jobs.catalog.copier.same_location import Location
-from jobs.catalog.copies import good_copies
+from jobs.catalog.copies import good_copies, mark_missing
 from jobs.catalog.lost_wal import stored_copies
 from jobs.catalog.storages import is_disabled, requires_encryption, store_for, unreachable_storage_ids
-from jobs.catalog.sweep.task import check_object, mark_missing, missing_copies
+from jobs.catalog.sweep.task import check_object, missing_copies
 from jobs.catalog.usable_copies import surviving_copies
 from jobs.errors import InvalidValue
 from jobs.metadata.lease import Lease

@@ -13,7 +13,6 @@ from pathlib import Path
 
 from jobs.catalog import copies
 from jobs.catalog.artifact import BackupFile, BackupFileCorrupt
-from jobs.catalog.sweep.task import mark_missing
 from jobs.pitr.base_backup.archive import FOLDER, MANIFEST, Member
 from jobs.pitr.base_backup.reader import ArchiveReader
 from jobs.pitr.copies.second_status import explain_unreadable_base
@@ -46,7 +45,7 @@ def from_any_copy[Result](
             control.check()
             if isinstance(error, ObjectMissing) and stored.copy is not None:
                 control.retry_on_outage(partial(copies.request_verification, [stored.copy.id]))
-                control.retry_on_outage(partial(mark_missing, stored.copy.id))
+                control.retry_on_outage(partial(copies.mark_missing, stored.copy.id))
             if len(found) > 1:
                 del found[0]
                 route.warnings.append(f"The base backup was read from {found[0].store.name}. {error}")

@@ -11,8 +11,9 @@ from django.contrib.auth.models import User
 from django.urls import reverse
 
 from dashboard.health.doctor.leftovers import check_leftovers
+from jobs.catalog.artifact import copy_backup_file
 from jobs.catalog.deletion import _lock_newest_retained
-from jobs.catalog.download import open_store, probe_storage
+from jobs.catalog.download import probe_storage
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.catalog.trash import delete_permanently
@@ -67,7 +68,7 @@ def test_a_scan_reports_a_hidden_backup_until_its_marker_is_removed(
     pages = browser(user)
     for name, row in (("storage", locking), ("backupjob", hidden.backup)):
         assert "behind a delete marker" in pages.get(reverse(f"admin:jobs_{name}_change", args=[row.pk])).text
-    assert b"".join(open_store(hidden).read(hidden.storage_key, 2, 7)) == CONTENT[2:7]
+    assert b"".join(copy_backup_file(hidden).store.read(hidden.storage_key, 2, 7)) == CONTENT[2:7]
     s3 = s3server.shared().client()
     (marker,) = s3.list_object_versions(Bucket=locking.bucket)["DeleteMarkers"]
     s3.delete_object(Bucket=locking.bucket, Key=marker["Key"], VersionId=marker["VersionId"])
@@ -139,7 +140,7 @@ def test_scan_names_the_s3_permission_needed_to_read_behind_a_delete_marker(
     assert (report.error, report.lost.count) == (None, 1)
     assert "a delete marker hides the file" in report.lost.first[0]["words"]
     assert f"s3:{action}" in report.lost.first[0]["words"]
-    store = open_store(visible)
+    store = copy_backup_file(visible).store
     assert b"".join(store.read(visible.storage_key)) == CONTENT
     assert store.locked_until(hidden.storage_key) is None
     with pytest.raises(ObjectMissing) as caught:

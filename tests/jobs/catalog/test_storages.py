@@ -12,7 +12,8 @@ from django.db import connections
 from pytest_django.fixtures import Settings
 
 from jobs.access.secrets import decrypt, encrypt
-from jobs.catalog.download import open_store, probe_storage, require_good_copies
+from jobs.catalog.artifact import copy_backup_file
+from jobs.catalog.download import probe_storage, require_good_copies
 from jobs.catalog.storages import default_storage, store_for, sync_from_settings, usable_storages
 from jobs.models import BackupJob, Storage
 from tests import s3server
@@ -30,7 +31,7 @@ def no_rows(db: None) -> None:
 
 def read(backup: BackupJob) -> bytes:
     copy = require_good_copies(backup)[0]
-    return b"".join(open_store(copy).read(copy.storage_key))
+    return b"".join(copy_backup_file(copy).store.read(copy.storage_key))
 
 
 def test_the_part_limit_of_the_environment_follows_the_setting(settings: Settings) -> None:

@@ -14,8 +14,9 @@ from pytest_django.fixtures import Settings
 
 from jobs.access.secrets import encrypt
 from jobs.catalog import copies, deletion, trash
+from jobs.catalog.artifact import copy_backup_file
 from jobs.catalog.backup_queries import good_backups
-from jobs.catalog.download import open_store, require_good_copies
+from jobs.catalog.download import require_good_copies
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, Storage
 from jobs.models.storage import CopyState
@@ -185,7 +186,7 @@ def test_permanent_deletion_removes_the_dump_manifest_and_globals(finished_backu
 def test_permanent_deletion_succeeds_if_the_dump_is_already_missing(finished_backup: FinishedBackup) -> None:
     backup = finished_backup()
     (copy,) = require_good_copies(backup)
-    open_store(copy).delete(copy.storage_key)
+    copy_backup_file(copy).store.delete(copy.storage_key)
     assert trash.delete_permanently(backup, by=backup.user)
     assert keys(default_storage()) == []
 
@@ -209,7 +210,7 @@ def test_denied_s3_deletion_keeps_the_backup_valid_and_is_retried(
     backup = finished_backup(no_delete)
     assert not trash.delete_permanently(backup, by=backup.user)
     (copy,) = require_good_copies(backup)
-    assert b"".join(open_store(copy).read(copy.storage_key)) == CONTENT
+    assert b"".join(copy_backup_file(copy).store.read(copy.storage_key)) == CONTENT
     assert "s3:DeleteObject" in (copy.error or "")
     assert trash.delete_expired() == 0
     who = s3server.FULL

@@ -175,6 +175,7 @@ def test_restore_of_a_truncated_or_deleted_backup_file_fails_and_changes_nothing
     os.truncate(path, 5000)
     failing.take(backup, "replace", {}, "has 5000 bytes", path.name, "is unchanged")
     path.unlink()
+    backup.copies.update(state="good")
     failing.take(backup, "replace", {}, str(backup.id), "No copy", path.name, "is unchanged")
 
 

@@ -76,6 +76,7 @@ def test_restore_falls_back_from_an_unreadable_backup_copy_with_a_warning(
 ) -> None:
     damage(path_of(first(backup)))
     assert read_contents(backup, by=backup.user).format == "custom"
+    backup.copies.update(state="good")  # The restore must find the damage itself.
     row = restore(restores, backup, STREAMED)
     assert_restored(row, shop)
     assert any("'local folder'" in warning and "cannot be read" in warning for warning in row.warnings)

@@ -75,13 +75,13 @@ def test_copy_that_failed_verification_is_repaired_from_a_valid_copy(old: Backup
     assert (old.state, verify_copy(old).problem) == ("good", "")
 
 
-def test_file_missing_at_verification_is_marked_failed_by_the_next_storage_scan(old: BackupCopy) -> None:
+def test_file_missing_at_verification_is_marked_failed_and_requests_a_storage_scan(old: BackupCopy) -> None:
     sweep_due()
     file_of(old).unlink()
     problem = verify_copy(old).problem
     old.refresh_from_db()
-    assert (old.state, old.verify_error) == ("good", problem)
-    sweep_due()
+    assert (old.state, old.verify_error) == ("failed", problem)
+    assert sweep_due() == 1
     old.refresh_from_db()
     assert (old.state, "missing" in (old.error or "")) == ("failed", True)
 
