@@ -11,12 +11,18 @@ from jobs.errors import NotFound
 from jobs.models import Database
 from schedules import services
 from schedules.cron.zones import zone_names
+from schedules.defaults import with_defaults
 from schedules.models import Schedule
 from schedules.retention import Policy
 from schedules.spec import Plan
 
 CRON = "30 3 * * *"
 POLICY = Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
+
+
+def gets_drills(database: Database) -> bool:
+    """Return whether the database's nightly schedule would have a weekly drill."""
+    return bool(with_defaults(Plan("", CRON), database).drill_days)
 
 
 @transaction.atomic

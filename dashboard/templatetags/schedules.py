@@ -18,7 +18,7 @@ from dashboard.pages.common import formats
 from dashboard.pages.schedules.columns import format_next_run, format_relative_time, render_badges
 from dashboard.pages.schedules.timing import format_in_zone
 from jobs.models import BackupJob, Database, Storage
-from schedules import encryption, reruns
+from schedules import encryption, nightly, reruns
 from schedules.health import health_by_schedule
 from schedules.models import Schedule
 
@@ -57,6 +57,11 @@ def schedule_of(backup: BackupJob) -> dict[str, Any]:
 def encrypting_schedules(storage: Storage) -> list[Schedule]:
     """Return the schedules that store encrypted backups in the storage."""
     return [schedule for schedule, recipients in encryption.schedules_writing_to(storage) if recipients]
+
+
+@register.filter
+def gets_drills(database: Database) -> bool:
+    return nightly.gets_drills(database)
 
 
 @register.simple_tag

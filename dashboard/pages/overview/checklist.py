@@ -22,6 +22,7 @@ from jobs.models import Database, NotificationTarget, Storage
 from jobs.pitr.setup.role_sql import setup_sql
 from pgbr.postgres.versions import OLDEST_MAJOR
 from schedules.models import ScheduleStorage
+from schedules.nightly import gets_drills
 
 # The checklist is not shown once the account, or any database that it sees, is older than this.
 MAX_AGE = timedelta(days=30)
@@ -111,11 +112,12 @@ def _backup_step(rows: Sequence[DatabaseRow], first: DatabaseRow | None) -> Step
 def _schedule_step(rows: Sequence[DatabaseRow], first: DatabaseRow | None) -> Step:
     title, done = "Schedule backups", any(row.schedules.has_enabled for row in rows)
     if first is None:
-        return Step(title, done, "Back up every night, with a weekly drill (an automatic restore test).")
+        return Step(title, done, "Back up the database every night.")
     if first.schedules.exists:
         text = f"The schedule of {first.database.name} is disabled."
         return Step(title, done, text, "View schedules", reverse("admin:schedules_schedule_changelist"))
-    text = f"Back up {first.database.name} every night, with a weekly drill (an automatic restore test)."
+    drill = ", with a weekly drill (an automatic restore test)" if gets_drills(first.database) else ""
+    text = f"Back up {first.database.name} every night{drill}."
     url = reverse("nightly-schedule", args=[first.database.pk])
     return Step(title, done, text, "Schedule nightly backups", url, is_post=True)
 

@@ -11,8 +11,11 @@ from pgbr.postgres.client.quoted_values import mark_tool_log
 from pgbr.postgres.client.server_errors import SEVERITY, quoted_names
 from pgbr.postgres.client.transient import WRONG_ROLE, is_transient_login_error
 from pgbr.util.private_text import shorten
+from pgbr.util.text import quote_identifier
 
 GRANT_HINT = "Grant the role USAGE and SELECT, or membership in pg_read_all_data."
+CONNECT_HINT = "Have the database's owner or a PostgreSQL superuser run: GRANT CONNECT ON DATABASE {} TO {};"
+ANY_CONNECT_HINT = CONNECT_HINT.format("database_name", "role_name")
 LARGE_OBJECT_HINT = (
     "Each large object needs its own privilege: have its owner run GRANT SELECT ON LARGE OBJECT oid TO the "
     "role, or connect as that owner."
@@ -79,6 +82,7 @@ HINTS = (
     (r"server version mismatch", f"Install newer client tools: `{command('pgtools install MAJOR')}`."),
     (r"conflict with recovery", RECOVERY_CONFLICT_HINT),
     (r"row-level security", ROW_SECURITY_HINT),
+    (r"does not have CONNECT privilege", ANY_CONNECT_HINT),
     (r"permission denied for large object", LARGE_OBJECT_HINT),
     (r"permission denied for", GRANT_HINT),
     (
@@ -132,7 +136,8 @@ def format_login_error(text: str, user: str, dbname: str) -> str:
 
     If the server's words are unknown, as in another language, the advice follows the name that they quote.
     """
-    message = format_connection_error(text)
+    grant = CONNECT_HINT.format(quote_identifier(dbname), quote_identifier(user))
+    message = format_connection_error(text).replace(ANY_CONNECT_HINT, grant)
     refusal = re.search(f"failed: {SEVERITY}(.*)", text[:MAX_SEARCHED_CHARS])
     if refusal is None or find_hint(message) or is_transient_login_error(text):
         return message
