@@ -63,7 +63,7 @@ OTHERS = [
 ]  # fmt: skip
 STATUS_FOR_NON_SUPERUSERS = {"/admin/auth/user/": 403, "/metrics": 401}  # superuser-only pages
 MOST_QUERIES = 20
-MOST_METRICS_QUERIES = 36  # The metrics also run every problem detector.
+MOST_METRICS_QUERIES = 43  # The metrics also look for every problem of the Overview.
 # Copies the data set's restores 20 times and its migrations 30 times.
 ADD_HISTORY = """
 INSERT INTO restore_jobs (id, user_id, created_at, status, flags, log, warnings, error, started_at,

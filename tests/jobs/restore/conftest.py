@@ -63,6 +63,7 @@ class Restores:
         mode: str,
         name: str,
         flags: Mapping[str, Any] | None = None,
+        accept: tuple[str, ...] = (),
     ) -> uuid.UUID:
         order = RestoreOrder(
             database,
@@ -71,6 +72,7 @@ class Restores:
             flags or {},
             backup=source if isinstance(source, BackupJob) else None,
             upload=source if isinstance(source, Upload) else None,
+            accept=accept,
         )
         return enqueue_restore(order, by=self.backups.user)
 

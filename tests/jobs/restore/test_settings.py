@@ -79,9 +79,11 @@ def restore(
     source: BackupJob | Upload,
     mode: str,
     name: str,
+    accept: tuple[str, ...] = (),
     **flags: Any,
 ) -> RestoreJob:
-    return completed(restores.take(restores.at(server, name, servers.SUPERUSER), source, mode, name, flags))
+    at = restores.at(server, name, servers.SUPERUSER)
+    return completed(restores.take(at, source, mode, name, flags, accept))
 
 
 def checked(at: Database, backup: BackupJob, mode: str, name: str) -> str:
@@ -108,7 +110,7 @@ def pg_dump(server: servers.TestServer, *options: str, name: str = "shop") -> by
         ("custom", "empty", {"jobs": 2}),
         ("custom", "empty", {"schemas": ['"My app"']}),
         ("custom", "existing", {"clean": True}),
-        ("custom", "replace", {}),
+        ("custom", "replace", {"accept": ("access-gained",)}),
         ("plain", "new", {}),
         ("plain", "empty", {}),
     ],
@@ -136,7 +138,7 @@ def test_migration_into_an_empty_database_copies_database_settings_and_grants(
     [
         ("archive", "empty", {}),
         ("archive", "empty", {"jobs": 2}),
-        ("archive", "replace", {}),
+        ("archive", "replace", {"accept": ("access-gained",)}),
         ("script", "empty", {}),
     ],
 )
