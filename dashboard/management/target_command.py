@@ -49,7 +49,8 @@ class TargetCommand(AcceptingCommand):
             "--as",
             dest="as_name",
             metavar="DBNAME",
-            help="target database name (default: the one in the URL)",
+            help="target database name (default: the one in the URL; if that is postgres, a migration "
+            "without --mode creates a database with the source's name)",
         )
         parser.add_argument("--mode", choices=MODES, help=MODE_HELP)
         presets = "; ".join(f"{name} ({message})" for name, message in PRESET_LABELS.items())
