@@ -101,7 +101,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
         if is_preview:
             parts = groups.find_parts(session, staged)
             chosen.parts += parts
-            chosen.common_values += groups.common_values(session, staged, parts)
+            chosen.common_values += groups.common_part_values(session, staged, parts)
         if wanted is not None:
             groups.keep_groups(session, staged, wanted)
     if lister:

@@ -1,7 +1,11 @@
 """Updates are reverted in tables with as many columns as PostgreSQL allows."""
 
+from collections import Counter
+
+import psycopg
 import pytest
 
+from jobs.repair.engine.planning import groups
 from jobs.runtime.interface import JobFailed
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import each
@@ -123,3 +127,34 @@ def test_preview_lists_rows_with_a_thousand_changed_columns(repairs):
     preview = repairs.repair(*each(mistake), "--preview")
     repairs.repair("--apply", preview.id)
     assert shop.run("SELECT c5_ FROM wide") == [5] * 20
+
+
+def test_statements_of_a_preview_do_not_multiply_with_the_changed_columns(shop, monkeypatch):
+    shop.run(wide_table(103))
+    statements, execute = Counter(), psycopg.Cursor.execute
+
+    def counting(cursor, query, *arguments, **options):
+        statements[count] += len(str(query).split(";\n"))
+        return execute(cursor, query, *arguments, **options)
+
+    for count in (10, 100):
+        changes = shop.mistake("UPDATE wide SET " + ", ".join(f"c{at}_ = -{count}" for at in range(count)))
+        with monkeypatch.context() as patch:
+            patch.setattr(psycopg.Cursor, "execute", counting)
+            assert len(shop.preview(changes).parts) == count
+    assert statements[100] <= statements[10] + 5
+
+
+@pytest.mark.parametrize(("rows_read", "expected"), [(9, {"c0_": "-2"}), (2, {"c0_": "-1"})])
+def test_common_value_of_a_column_is_found_among_the_rows_in_which_it_changed(
+    shop, monkeypatch, rows_read, expected
+):
+    monkeypatch.setattr(groups, "MAX_ROWS_READ", rows_read)
+    shop.run(f"{wide_table(7)}; {insert(7, 4, 5)}")
+    changes = shop.mistake("""UPDATE wide SET c0_ = CASE WHEN uid < 3 THEN -1 ELSE -2 END,
+        c1_ = CASE WHEN uid > 3 THEN -3 ELSE c1_ END, c2_ = -uid,
+        c3_ = CASE uid WHEN 5 THEN -4 ELSE c3_ END""")
+    preview = shop.preview(changes)
+    parts = {part.id for part in preview.parts}
+    found = {one.column: one.value for one in preview.common_values if one.group in parts}
+    assert found == expected | {"c1_": "-3", "c3_": "-4"}

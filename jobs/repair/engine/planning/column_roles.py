@@ -10,7 +10,7 @@ from decimal import Decimal
 from jobs.repair.engine.model.conventions import COUNT, Bookkeeping, bookkeeping_of
 from jobs.repair.engine.planning.selecting import numbers_of
 from jobs.repair.engine.staging.staged import Staged
-from jobs.repair.engine.tables.catalog import LiveColumn
+from jobs.repair.engine.tables.catalog import LiveColumn, column_list
 from jobs.repair.engine.tables.column_types import INTEGER_BITS, is_any_text, is_number
 from jobs.repair.engine.tables.links import Links
 from jobs.target.tables.batches import run_together
@@ -27,42 +27,63 @@ MAX_ROWS = 1000  # of one column, to judge its values
 
 def find_roles(session: Session, tables: Sequence[Staged], links: Links) -> None:
     """Set `times`, `bookkeeping`, `structured` and `row_ids` of each table, before any selection."""
-    changed = []
-    for staged in tables:
-        changed += [(staged, column) for column in staged.stored if column.name in staged.changed]
-    results = run_together(session, [_facts_query(staged, column) for staged, column in changed])
-    for (staged, column), result in zip(changed, results, strict=True):
-        ((largest, rose_by_one, is_structured),) = result.rows
-        if is_structured:
-            staged.structured.append(column.name)
-        meaning = bookkeeping_of(column.name)
-        if _holds_time(column, largest):
-            staged.times.append(column.name)
-        if meaning is Bookkeeping.TIME:
-            is_bookkeeping = column.name in staged.times
-        elif meaning is Bookkeeping.VERSION:
-            is_bookkeeping = bool(rose_by_one)
-        else:
-            is_bookkeeping = meaning is not None
-        if is_bookkeeping and column.name not in staged.live.key:
-            staged.bookkeeping.append(column.name)
+    updated = [staged for staged in tables if _changed_columns(staged)]
+    for staged, result in zip(updated, run_together(session, map(_facts_query, updated)), strict=True):
+        (facts,) = result.rows
+        for column, *own in zip(_changed_columns(staged), *facts, strict=True):
+            _classify(staged, column, *own)
     _require_other_changes(tables, links)
     _find_row_ids(session, tables, links)
 
 
-def _facts_query(staged: Staged, column: LiveColumn) -> str:
-    """Return a query for a column's largest value, whether a version rose by one, and `_is_structured`."""
-    if not is_number(column.base_type):
-        return f"SELECT NULL, NULL, {_is_structured(staged, column)}"
-    name = quote_identifier(column.name)
+def _changed_columns(staged: Staged) -> list[LiveColumn]:
+    return [column for column in staged.stored if column.name in staged.changed]
+
+
+def _classify(
+    staged: Staged, column: LiveColumn, largest: Decimal | None, rose_by_one: bool | None, is_structured: bool
+) -> None:
+    if is_structured:
+        staged.structured.append(column.name)
+    meaning = bookkeeping_of(column.name)
+    if _holds_time(column, largest):
+        staged.times.append(column.name)
+    if meaning is Bookkeeping.TIME:
+        is_bookkeeping = column.name in staged.times
+    elif meaning is Bookkeeping.VERSION:
+        is_bookkeeping = bool(rose_by_one)
+    else:
+        is_bookkeeping = meaning is not None
+    if is_bookkeeping and column.name not in staged.live.key:
+        staged.bookkeeping.append(column.name)
+
+
+def _facts_query(staged: Staged) -> str:
+    """Return a query for the changed columns' largest values, `_rose_by_one` and `_is_structured`, as arrays.
+
+    One query has all columns, because the server's cost for opening a table grows with the table's width.
+    """
+    columns = _changed_columns(staged)
+    numbers = [column.name for column in columns if is_number(column.base_type)]
+    largest = [
+        f"max({quote_identifier(one.name)})::numeric" if one.name in numbers else "NULL" for one in columns
+    ]
     values = " UNION ALL ".join(
-        f"(SELECT {name} FROM {table} LIMIT {MAX_ROWS})" for table in (staged.old, staged.new)
+        f"(SELECT {column_list(numbers)} FROM {table} LIMIT {MAX_ROWS})" for table in (staged.old, staged.new)
     )
-    rose_by_one = "NULL"
-    if bookkeeping_of(column.name) is Bookkeeping.VERSION and column.base_type in INTEGER_BITS:
-        rose_by_one = f"""(SELECT bool_and((n.{name}::numeric - o.{name} = 1) IS TRUE) FROM {staged.pairs}
-            WHERE n.{name} IS DISTINCT FROM o.{name})"""
-    return f"SELECT max({name})::numeric, {rose_by_one}, false FROM ({values}) AS sample"
+    return f"""
+        SELECT (SELECT ARRAY[{", ".join(largest)}]::numeric[] FROM ({values}) AS sample GROUP BY ()),
+            ARRAY[{", ".join(_rose_by_one(staged, column) for column in columns)}]::bool[],
+            ARRAY[{", ".join(_is_structured(staged, column) for column in columns)}]"""
+
+
+def _rose_by_one(staged: Staged, column: LiveColumn) -> str:
+    """Return SQL for whether each change added one to a column, or NULL unless it is named like a version."""
+    if bookkeeping_of(column.name) is not Bookkeeping.VERSION or column.base_type not in INTEGER_BITS:
+        return "NULL"
+    name = quote_identifier(column.name)
+    return f"""(SELECT bool_and((n.{name}::numeric - o.{name} = 1) IS TRUE) FROM {staged.pairs}
+        WHERE n.{name} IS DISTINCT FROM o.{name})"""
 
 
 def _is_structured(staged: Staged, column: LiveColumn) -> str:

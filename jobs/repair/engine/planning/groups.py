@@ -10,6 +10,7 @@ import hashlib
 import json
 from collections.abc import Collection, Iterator
 from dataclasses import replace
+from typing import NamedTuple
 
 from jobs.repair.engine.model.report import CommonValue, Group, short_title
 from jobs.repair.engine.planning.selecting import keep_nothing, keep_parts, numbers_of
@@ -22,6 +23,11 @@ from pgbr.postgres.client.connection.session import Session
 
 MAX_GROUPS = 20  # of one table. Its rarer combinations of updated columns form one more.
 MAX_ROWS_READ = 10_000  # of one group, to find its most common value
+
+
+class _Written(NamedTuple):
+    value: bytes | None
+    rows: int
 
 
 def find_groups(session: Session, staged: Staged) -> list[Group]:
@@ -123,27 +129,64 @@ def count_part_conflicts(
 
 
 def common_values(session: Session, staged: Staged, groups: list[Group]) -> Iterator[CommonValue]:
-    """Yield for each of the table's groups or parts the value that it wrote most often, unless all differ."""
+    """Yield for each of the table's groups the value that it wrote most often, unless all differ."""
     numbers = {group_id: number for number, group_id in staged.group_ids.items()}
     for group in groups:
-        if not group.columns:
-            continue
-        is_member = f"NOT {same_text('o', 'n', group.columns)}"
-        if group.id in numbers:
+        if group.columns:
             is_member = f"pgbr_n IN (SELECT pgbr_n FROM {staged.groups} WHERE number = {numbers[group.id]})"
-        found = session.execute(f"""
-            SELECT v.place, v.value FROM (
-                SELECT {sample_values("n", group.columns)} AS written FROM {staged.pairs}
-                WHERE {is_member} LIMIT {MAX_ROWS_READ}
-            ) AS members, unnest(written) WITH ORDINALITY AS v(value, place)
-            GROUP BY 1, 2 HAVING count(*) >= {min(2, group.rows)} ORDER BY count(*) DESC, 1, 2 LIMIT 1""")
-        for place, value in found.fetchall():
-            name = group.columns[place - 1]
-            (text,) = decode_values([value])
-            # The samples show the changed parts of such a value.
-            is_brief = group.rows > 1 and short_title(text or "") == (text or "")
-            if is_brief or name not in staged.structured:
-                yield CommonValue(group.id, name, text)
+            counted = dict.fromkeys(group.columns, "true")
+            found = _most_written(session, staged, counted, is_member, MAX_ROWS_READ)
+            yield from _worth_showing(staged, group, found)
+
+
+def common_part_values(session: Session, staged: Staged, parts: list[Group]) -> Iterator[CommonValue]:
+    """Yield the same for each of the table's parts. Those that are read in full share one query."""
+    by_column = {part.columns[0]: part for part in parts if part.columns}
+    small = [name for name, part in by_column.items() if part.rows <= MAX_ROWS_READ]
+    found = _most_written_changes(session, staged, small)
+    for name, part in by_column.items():
+        if part.rows > MAX_ROWS_READ:
+            found |= _most_written_changes(session, staged, [name])
+        if name in found:
+            yield from _worth_showing(staged, part, {name: found[name]})
+
+
+def _most_written_changes(session: Session, staged: Staged, names: list[str]) -> dict[str, _Written]:
+    """Return `_most_written` for some columns, each in the rows in which it was changed."""
+    if not names:
+        return {}
+    counted = {name: f"NOT {same_text('o', 'n', [name])}" for name in names}
+    is_changed = f"NOT {same_text('o', 'n', names)}"
+    return _most_written(session, staged, counted, is_changed, MAX_ROWS_READ * len(names))
+
+
+def _most_written(
+    session: Session, staged: Staged, counted: dict[str, str], condition: str, limit: int
+) -> dict[str, _Written]:
+    """Return each column's most common new value in the first `limit` updates that meet a condition.
+
+    `counted` has the columns, each with the condition under which its value in a row counts.
+    """
+    names = list(counted)
+    found = session.execute(f"""
+        SELECT DISTINCT ON (v.place) v.place, v.value, count(*) FROM (
+            SELECT {sample_values("n", names)} AS written, ARRAY[{", ".join(counted.values())}] AS counts
+            FROM {staged.pairs} WHERE {condition} LIMIT {limit}
+        ) AS members, unnest(written, counts) WITH ORDINALITY AS v(value, is_counted, place)
+        WHERE v.is_counted GROUP BY 1, 2 ORDER BY 1, 3 DESC, 2""")
+    return {names[place - 1]: _Written(value, rows) for place, value, rows in found}
+
+
+def _worth_showing(staged: Staged, group: Group, found: dict[str, _Written]) -> Iterator[CommonValue]:
+    """Yield the most common of these values, if it is repeated or the group has only one row."""
+    name = max(found, key=lambda name: found[name].rows, default=None)
+    if name is None or found[name].rows < min(2, group.rows):
+        return
+    (text,) = decode_values([found[name].value])
+    # The samples show the changed parts of such a value.
+    is_brief = group.rows > 1 and short_title(text or "") == (text or "")
+    if is_brief or name not in staged.structured:
+        yield CommonValue(group.id, name, text)
 
 
 def _count_by_column(session: Session, staged: Staged, condition: str) -> dict[str, int]:

@@ -8,7 +8,7 @@ from psycopg import sql
 
 from jobs.repair.engine.model.reasons import BACK_TO_OLD_NUMBER, DELETED_LATER, NOT_FOUND, REWRITTEN
 from jobs.repair.engine.staging.staged import NO_CONFLICT, Staged, same_value
-from jobs.repair.engine.tables.catalog import as_text, names_where, same_text
+from jobs.repair.engine.tables.catalog import as_text, names_where, same_text, text_array
 from jobs.repair.engine.tables.column_types import adjusted_value
 from pgbr.util.text import quote_identifier
 
@@ -163,12 +163,14 @@ def final_value(staged: Staged, name: str) -> str:
 
 def _columns_in(staged: Staged, *states: str) -> str:
     """Return an array of the names of an update's columns that have one of these states."""
-    listed = ", ".join(states)
-    return names_where({name: f"s.states[{at}] IN ({listed})" for at, name in enumerate(staged.changed, 1)})
+    columns = f"unnest({text_array(staged.changed)}, s.states) AS changed (name, state)"
+    return f"ARRAY(SELECT changed.name FROM {columns} WHERE changed.state IN ({', '.join(states)}))"
 
 
 def _rewritten_columns(staged: Staged, first_values: Mapping[str, list[str]]) -> str:
     """Return an array with the name of each column that was written since the row's insert."""
+    if not staged.has_deletes:  # No row needs the comparisons, which are slow to plan in a wide table.
+        return text_array(staged.names)
     conditions = {name: f"NOT {same_text('l', 'n', [name])}" for name in staged.names}
     for name, values in first_values.items():
         texts = ", ".join(f"ROW({value})::text" for value in values)
