@@ -212,6 +212,16 @@ def test_write_between_the_merge_and_the_lock_is_not_lost(shop, monkeypatch, key
     assert shop.ask(SETTINGS) == [{"plan": "pro", "theme": "dark", "seats": 5} | {key: 9}]
 
 
+def test_merge_counts_the_contents_only_of_changed_lines(monkeypatch):
+    counted, contents = [], lines._contents
+    monkeypatch.setattr(lines, "_contents", lambda section: counted.append(section) or contents(section))
+    old = "".join(f"line {number}\n" for number in range(1000))
+    wrong = old.replace("line 100\n", "wrong\n")
+    merge = merge_value(Versions(old, wrong, wrong.replace("line 500", "later")))
+    assert merge.text == old.replace("line 500", "later")
+    assert len(counted) < 10
+
+
 def test_parts_of_secrets_are_masked(shop):
     key = "-----BEGIN RSA PRIVATE KEY-----\nhunter{}\n-----END RSA PRIVATE KEY-----"
     values = []

@@ -44,7 +44,9 @@ def merge_lines(versions: Versions) -> str:
     reverted: set[str] = set()
     added_later: set[str] = set()
     for section in sections:
-        if section.old == section.new:
+        if section.is_shared:
+            merged += section.live
+        elif section.old == section.new:
             merged += section.live
             added_later |= _added(section.new, section.live)
         elif section.live in (section.new, section.old):

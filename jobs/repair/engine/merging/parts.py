@@ -35,6 +35,8 @@ def _parts(versions: Versions) -> Iterator[tuple[list[str], list[str | None]]]:
 
 def _has_secret_of_several_lines(text: str) -> bool:
     """One line of a private key no longer has the form by which it is masked."""
+    if "-----BEGIN " not in text:  # No other form has several lines, and searching for all of them is slow.
+        return False
     return any("\n" in secret for secret in SECRET_FORM.findall(text))
 
 
