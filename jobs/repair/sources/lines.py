@@ -39,11 +39,15 @@ def cancel_equal_lines(first: Path, second: Path, control: JobControl) -> None:
 
     Raises `ToolFailed`, `DiskFull` or `Stopped`.
     """
-    folder = first.parent
-    first_sorted, second_sorted = first.with_suffix(".first"), first.with_suffix(".second")
-    for path, output in ((first, first_sorted), (second, second_sorted)):
-        _run(["sort", "-S", SORT_MEMORY, "-T", str(folder), str(path)], output, control)
-        path.unlink()
+    filled = [path for path in (first, second) if path.stat().st_size]
+    for path in filled:
+        output = path.with_suffix(".sorted")
+        _run(["sort", "-S", SORT_MEMORY, "-T", str(path.parent), str(path)], output, control)
+        output.rename(path)
+    if filled != [first, second]:  # Nothing cancels, as in a dropped table.
+        return
+    first_sorted = first.rename(first.with_suffix(".first"))
+    second_sorted = second.rename(second.with_suffix(".second"))
     _run(["comm", "-23", str(first_sorted), str(second_sorted)], first, control)
     _run(["comm", "-13", str(first_sorted), str(second_sorted)], second, control)
     first_sorted.unlink()

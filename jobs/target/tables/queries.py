@@ -145,6 +145,10 @@ class ExistingObjects:
     def has(self, group: str, schema: str, name: str) -> bool:
         return _lookup_key(group, schema, name) in self._names
 
+    def add(self, group: str, schema: str, name: str) -> None:
+        """Record an object that was created since the snapshot."""
+        self._names.add(_lookup_key(group, schema, name))
+
     def lacks(self, entry: Entry) -> bool:
         """Return whether the object of an archive entry is missing from the target database.
 

@@ -6,7 +6,9 @@ import psycopg
 import pytest
 
 from jobs.repair.engine.staging import lock_table, pools
+from jobs.repair.sources.from_transaction import copying
 from jobs.runtime.interface import JobFailed
+from jobs.target.tables import queries
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
@@ -107,3 +109,25 @@ def test_preview_refuses_a_repair_that_cannot_fit_the_lock_table(shop, monkeypat
         JobFailed, match=r"A repair of 5 tables needs about \d+ locks.*max_locks_per_transaction"
     ):
         shop.preview(changes)
+
+
+def test_work_for_each_dropped_table_does_not_depend_on_the_other_tables(repairs, monkeypatch):
+    shared_type = "ALTER TABLE t{0}.accounts ADD state state DEFAULT 'new'"
+    shop = repairs.start(f"""{PLANS}; CREATE TYPE state AS ENUM ('new'); {for_tenants(TENANT, 8)};
+        {for_tenants(shared_type, 8)}""")
+    mistake = shop.commit(f"{for_tenants('DROP TABLE t{0}.accounts', 8)}; DROP TYPE state")
+    counts, execute = Counter(), psycopg.Cursor.execute
+
+    def counting(cursor, query, *arguments, **options):
+        result = execute(cursor, query, *arguments, **options)
+        if query == queries.OBJECTS:
+            counts["reads of all names"] += 1
+        elif query == copying.HIDE_EXPRESSIONS:
+            counts["updated catalog rows"] += cursor.rowcount
+        return result
+
+    monkeypatch.setattr(psycopg.Cursor, "execute", counting)
+    repairs.repair("--apply", repairs.repair(f"--transaction={mistake}", "--preview").id)
+    assert shop.run("SELECT name || state FROM t7.accounts ORDER BY uid") == ["a7new", "b7new", "c7new"]
+    assert counts["reads of all names"] <= 4
+    assert counts["updated catalog rows"] <= 8

@@ -7,7 +7,7 @@ session sees it until the commit. Whatever would lock another table waits until 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from jobs.repair.engine.model.changes import DroppedObject, TableChanges
@@ -27,6 +27,7 @@ from jobs.repair.engine.tables.column_names import name_argument
 from jobs.repair.engine.tables.errors import attempt
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
+from jobs.target.tables.queries import ExistingObjects
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.script import default_privileges
 from pgbr.util.text import format_names, pluralize, quote_identifier
@@ -40,24 +41,32 @@ STAND_IN = "pgbr_stand_in"
 
 
 def create_early(
-    session: Session, changes: TableChanges, *, is_redo: bool
+    session: Session, changes: TableChanges, existing: Callable[[], ExistingObjects], *, is_redo: bool
 ) -> tuple[list[DroppedObject], list[DroppedObject]]:
-    """Create the objects that the plan needs. Return them, and those that are still to be created."""
+    """Create the objects that the plan needs. Return them, and those that are still to be created.
+
+    `existing` returns one snapshot for all tables, to which the created objects are added.
+    """
     if not changes.objects or not (is_redo or _is_incomplete(session, changes)):
         return [], []
     created: list[DroppedObject] = []
-    failed = create_missing(session, [one for one in changes.objects if one.is_early], created)
+    failed = create_missing(session, [one for one in changes.objects if one.is_early], created, existing())
     for one, reason in failed:
         if one.kind == "TABLE":
             raise JobFailed(f"The table {one.schema}.{one.name} cannot be created again: {reason}.")
+    for one in created:
+        if one.kind in queries.GROUPS:
+            existing().add(queries.GROUPS[one.kind], one.schema, one.name)
     return created, [one for one in changes.objects if one not in created]
 
 
 def create_missing(
-    session: Session, objects: Sequence[DroppedObject], created: list[DroppedObject]
+    session: Session,
+    objects: Sequence[DroppedObject],
+    created: list[DroppedObject],
+    existing: ExistingObjects,
 ) -> list[tuple[DroppedObject, str]]:
     """Create those of the objects that are missing, and add them to `created`. Return the refused ones."""
-    existing = queries.ExistingObjects(session)
     places = {one.place for one in created}
     failed = []
     session.execute("SET LOCAL check_function_bodies = off")

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple
 
 from psycopg import DataError, IntegrityError, ProgrammingError, sql
@@ -37,6 +37,7 @@ from jobs.repair.engine.tables.catalog import column_list, quoted, same_text
 from jobs.repair.engine.tables.errors import without_values
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables.batches import run_together
+from jobs.target.tables.queries import ExistingObjects
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.files import exists
 from pgbr.util.text import quote_identifier
@@ -92,7 +93,11 @@ def stage(session: Session, sources: Sequence[Source], load: Loader) -> list[Sta
 
 def _describe(session: Session, sources: Sequence[Source]) -> list[Staged]:
     """Match the changes with their live tables."""
-    objects = [dropped.create_early(session, one.changes, is_redo=one.hints.is_undo) for one in sources]
+    existing_objects = cache(partial(ExistingObjects, session))  # Most repairs never need it.
+    objects = [
+        dropped.create_early(session, one.changes, existing_objects, is_redo=one.hints.is_undo)
+        for one in sources
+    ]
     tables = find_tables(session, [one.changes for one in sources])
     # This keeps the columns as they are until the transaction ends.
     run_together(session, [f"LOCK TABLE ONLY {quoted(table.key)} IN ACCESS SHARE MODE" for table in tables])

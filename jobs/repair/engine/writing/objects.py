@@ -13,6 +13,7 @@ from jobs.repair.engine.tables import catalog
 from jobs.repair.engine.tables.errors import attempt
 from jobs.restore.tables.later_definitions import read_definitions
 from jobs.risks.found import FoundRisk
+from jobs.target.tables.queries import ExistingObjects
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names
@@ -27,7 +28,7 @@ def complete(session: Session, tables: Sequence[Staged]) -> Iterator[FoundRisk]:
         pending += staged.pending
     if not pending:
         return
-    for one, reason in create_missing(session, _in_order(pending), created):
+    for one, reason in create_missing(session, _in_order(pending), created, ExistingObjects(session)):
         message = f"This statement for a dropped table or column failed ({reason}): {one.sql.strip()}"
         yield FoundRisk("incomplete-column", message, [f"{one.schema}.{one.name}"])
     for staged in tables:

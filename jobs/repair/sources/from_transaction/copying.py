@@ -14,7 +14,7 @@ from pgbr.postgres.client.connection.session import Session, decode_name, name_b
 # may also be in another order than this worker's locales, or need a library.
 HIDE_EXPRESSIONS = """
 UPDATE pg_class SET relhasindex = false WHERE oid IN (SELECT relation FROM files) AND oid >= 16384
-    AND relkind = 'r';
+    AND relkind = 'r' AND relhasindex;
 UPDATE pg_statistic_ext SET stxrelid = 0 WHERE stxrelid IN (SELECT relation FROM files)
 """
 COLUMNS = f"""
