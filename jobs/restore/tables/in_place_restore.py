@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -29,9 +29,10 @@ from jobs.restore.tables.free_sequences import sequences_left_behind
 from jobs.restore.tables.large_objects import missing_large_objects
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.tables.row_exchange import SwitchResult, switch
-from jobs.runtime.errors import as_job_failure
+from jobs.runtime.errors import as_job_failure, masked_reason
 from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome
 from jobs.runtime.risk_log import RiskStop
+from jobs.runtime.steps_left import StepLeft
 from jobs.target import sessions
 from jobs.target.commit import WILL_CHECK, CommitUnknown
 from jobs.target.destination import save_history
@@ -48,6 +49,7 @@ from jobs.target.tables.transaction import (
 )
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.client.connection.session import Session
+from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -68,6 +70,9 @@ ScriptSource = Callable[[Iterable[Entry]], Generator[bytes]]
 UNCHANGED = "Nothing was changed."
 COMMITTED_BEFORE = (
     "The worker stopped right after the restore was committed. Another worker completed the job."
+)
+OWNERS_LEFT = (
+    "The recreated tables may not have their owners and privileges. Set those with ALTER TABLE and GRANT."
 )
 COMMIT_UNKNOWN = f"The tables are either fully restored or unchanged. {WILL_CHECK}"
 
@@ -184,16 +189,7 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
                 control.check()
                 message = f"The commit failed: {format_server_error(error).rstrip('.')}. {UNCHANGED}"
                 raise FailedAtTarget(message, log=loader.log, temporary_name=None) from error
-            if session.closed:
-                session = lock.open_session(lock.name)
-                begin(session, loader.flags)  # Its settings and role outlast the transaction.
-                session.commit()
-            if loader.flags.skip_unavailable_owners:  # The restore is committed, so it is too late to stop.
-                owners = Owners(loader.flags.without_selection, loader.mode, lambda: None)
-                loader.warnings += owners.assign(session, plan.recreated, frozenset())
-                journal.share(session, switched.journal)  # The new owners must be able to dump it.
-            if loader.flags.analyze:
-                _analyze(session, switched.journal, loader)
+            _finish_committed(session, plan, switched.journal, loader)
     finally:
         session.close()
     emptied = loss_warnings(Losses(emptied=tuple(sorted(map(qualified_name, switched.emptied)))), lock.name)
@@ -201,6 +197,31 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
         loader.warnings += transaction.grants.warnings()
     columns = undo_columns(switched.journal.name, switched.oid, loader.flags)
     return Outcome(columns | {"log": loader.log, "warnings": emptied + loader.warnings})
+
+
+def _finish_committed(session: Session, plan: TablePlan, committed: Journal, loader: ArchiveLoader) -> None:
+    """Assign owners and analyze. The rows are restored, so a failure here must only leave a warning."""
+    flags, lock = loader.flags, loader.lock
+    lacks_owners = flags.skip_unavailable_owners
+    try:
+        with ExitStack() as stack:
+            if session.closed:
+                session = stack.enter_context(closing(lock.open_session(lock.name)))
+                begin(session, flags)  # Its settings and role outlast the transaction.
+                session.commit()
+            if lacks_owners:  # It is too late to stop.
+                owners = Owners(flags.without_selection, loader.mode, lambda: None)
+                loader.warnings += owners.assign(session, plan.recreated, frozenset())
+                journal.share(session, committed)  # The new owners must be able to dump it.
+                lacks_owners = False
+            if flags.analyze:
+                _analyze(session, committed, loader)
+    except (psycopg.Error, PgToolsError) as error:
+        reason = masked_reason(error, lock.conninfo.secrets)
+        if lacks_owners and plan.recreated.entries:
+            loader.warnings.append(StepLeft(f"{OWNERS_LEFT} The cause: {reason}"))
+        if flags.analyze:
+            loader.warnings.append(f"ANALYZE failed, so run it manually: {reason}")
 
 
 def committed_columns(lock: TargetLock, row: WritingRow) -> dict[str, Any] | None:

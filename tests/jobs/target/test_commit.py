@@ -18,6 +18,7 @@ from jobs.runtime.control import JobControl, Stop
 from jobs.switch_over.operations import switch_over
 from jobs.target import commit
 from jobs.target.commit import CommitUnknown, confirmed_commit
+from jobs.target.tables.transaction import Transaction
 from jobs.undo.operations import redo, undo
 from jobs.undo.reconcile import reconcile_finished_jobs
 from pgbr.util.threads import in_background
@@ -247,3 +248,30 @@ def test_status_is_not_trusted_after_a_restart(private, has_evidence):
         error = inserting.exception(60)
     assert error is None if has_evidence else isinstance(error, CommitUnknown)
     assert number(private, "postgres", COUNT) == 1
+
+
+@pytest.mark.parametrize("skips_owners", [False, True])
+def test_committed_table_restore_is_recorded_if_the_server_then_refuses_connections(
+    restores, proxy, monkeypatch, skips_owners
+):
+    server, commit_tables = servers.get(17), Transaction.commit
+    name = restores.target(server, ORDERS)
+    url = server.superuser_url(name)
+    backup = restores.backups.take(url, {})
+    server.execute(sql.SQL("DROP TABLE orders" if skips_owners else "DELETE FROM orders"), name)
+
+    def commit_and_refuse(*arguments):
+        commit_tables(*arguments)
+        proxy.refuse()
+
+    cut_everything_at_the_reply(proxy)
+    database = restores.backups.register(proxy.address(url))
+    flags = {"tables": ["orders"], "skip_unavailable_owners": skips_owners}
+    with monkeypatch.context() as patch:
+        patch.setattr(Transaction, "commit", commit_and_refuse)
+        row = restores.take(database, backup, "existing", name, flags)
+    assert number(server, name, COUNT) == 5
+    assert not row.error
+    assert row.kept_name
+    assert "ANALYZE" in " ".join(row.warnings)
+    assert ("owners" in " ".join(row.warnings)) is skips_owners
