@@ -38,7 +38,7 @@ _kept: ContextVar[_Kept | None] = ContextVar("kept_segments", default=None)
 def keeping_segments(folder: Path, *, with_headers: bool = False) -> Iterator[None]:
     """Keep segments in a job's directory during the block. Headers pay off if most WAL is read again."""
     spare_bytes = scratch.free_bytes(folder) - MIN_FREE_BYTES if with_headers else 0
-    with tempfile.TemporaryFile(dir=folder) as headers:
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as headers:
         token = _kept.set(_Kept(folder, Walks(headers, min(spare_bytes, MAX_HEADER_BYTES))))
         try:
             yield

@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import struct
 from collections.abc import Hashable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import starmap
 from typing import IO, NamedTuple
@@ -39,7 +40,7 @@ class _Saved(NamedTuple):
 
 @dataclass
 class Walks:
-    """The first walks that fit in `free_bytes` of a temporary file.
+    """The first walks that fit in `free_bytes` of an unbuffered temporary file.
 
     A key must identify the piece and the walker's state.
     """
@@ -59,10 +60,11 @@ class Walks:
     def offer(self, key: Hashable, walk: Walk) -> None:
         size = len(walk.records) * PACKED_HEADER.size
         if 0 < size <= self.free_bytes:
-            offset = self.file.seek(0, io.SEEK_END)
-            self.file.write(b"".join(starmap(PACKED_HEADER.pack, walk.records)))
-            self._saved[key] = _Saved(offset, size, walk.remaining, walk.stop_lsn)
             self.free_bytes -= size
+            offset = self.file.seek(0, io.SEEK_END)
+            with suppress(OSError):  # Others may have filled the disk. The records can be found again.
+                if self.file.write(b"".join(starmap(PACKED_HEADER.pack, walk.records))) == size:
+                    self._saved[key] = _Saved(offset, size, walk.remaining, walk.stop_lsn)
 
     def read_only(self) -> Walks:
         return replace(self, free_bytes=0)

@@ -7,8 +7,10 @@ import subprocess
 import pytest
 
 from jobs.pitr.recovery import replay
+from jobs.pitr.wal import kept_segments
 from jobs.runtime import drill_server, scratch
 from pgbr.postgres.servers.os_user import LocalServerError
+from pgbr.postgres.wal.walks import Walk
 from tests import servers
 from tests.chaos.disks import SmallDisk
 from tests.environment import HOME
@@ -80,3 +82,18 @@ def test_drill_server_that_cannot_start_names_the_temporary_directory(disk, sett
             drill_server.run_server(folder, 17),
         ):
             pass
+
+
+@pytest.mark.parametrize("count", [10, 100_000])
+def test_record_headers_that_do_not_fit_the_disk_are_not_kept(disk, monkeypatch, count):
+    monkeypatch.setattr(kept_segments, "MIN_FREE_BYTES", 0)
+    walk = Walk([(1, 2, 3, 4, 5, 6)] * count, 0, 0)
+    with kept_segments.keeping_segments(disk.folder, with_headers=True):
+        walks = kept_segments.walks()
+        walks.offer("fits", walk)
+        disk.fill(0)
+        for key in range(100):
+            walks.offer(key, walk)
+        assert walks.find("fits") == walk
+        assert walks.find(99) is None
+        assert all(walks.find(key) in (walk, None) for key in range(100))
