@@ -77,3 +77,17 @@ def test_table_is_vacuumed_only_before_the_revert_of_a_large_share(shop, monkeyp
     shop.repair(changes)
     until(lambda: shop.ask(statistics.format("n_tup_upd")) == [100 + 2 * rows], "the revert is counted")
     assert shop.ask(statistics.format("vacuum_count")) == [vacuums]
+
+
+def test_repair_continues_if_the_vacuum_fails(shop, monkeypatch):
+    # A parallel vacuum fails like this in a container with the default size of /dev/shm.
+    failing = "DO $$BEGIN RAISE disk_full USING MESSAGE = 'could not resize shared memory segment'; END$$"
+    monkeypatch.setattr(vacuum, "VACUUM", failing)
+    monkeypatch.setattr(vacuum, "MIN_ROWS", 5)
+    shop.run(ORDERS.replace("20000", "100"))
+    expected = shop.state()
+    changes = shop.mistake("UPDATE orders SET status = 'lost'")
+    dead_rows = "SELECT sum(n_dead_tup)::int FROM pg_stat_user_tables"
+    until(lambda: shop.ask(dead_rows) == [100], "the dead rows are counted")
+    shop.repair(changes)
+    assert shop.state() == expected

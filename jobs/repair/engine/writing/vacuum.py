@@ -40,7 +40,9 @@ def vacuum_ahead(session: Session, tables: Sequence[Staged], connect: Connect) -
     if not names:
         return
     role = sql.Identifier(fetch_value(session, "SELECT current_user"))
-    with suppress(JobFailed, errors.LockNotAvailable), connect() as other:  # The repair works without it.
+    # The repair works without it. A parallel vacuum needs more shared memory than many containers have.
+    lacking = (JobFailed, errors.LockNotAvailable, errors.DiskFull, errors.OutOfMemory)
+    with suppress(*lacking), connect() as other:
         # It must not queue behind a session that waits for the repair.
         other.execute(sql.SQL("SET ROLE {}; SET lock_timeout = '100ms'").format(role))
         other.execute(VACUUM.format(", ".join(names)))
