@@ -110,7 +110,8 @@ class StoredSelector:
         rows, other = StagedRows(session, compared), StagedRows(session, compared)
         for staged, table in zip(tables, compared, strict=True):
             tested, untested = _states(staged) if flag == "--where" else reversed(_states(staged))
-            session.execute(f"CREATE TEMPORARY VIEW {other.name(table)} AS {untested}")
+            # A view would take several slots in the server's lock table.
+            other.names[table.live.table.oid] = f"({untested}) AS untested"
             session.execute(f"CREATE TEMPORARY TABLE {rows.name(table)} AS {tested}")
             session.execute(f"ANALYZE {rows.name(table)}")
         by_oid = {staged.live.table.oid: staged for staged in tables}
@@ -133,7 +134,7 @@ class StoredSelector:
             self.warnings += row_filter.check_values(rows, other)
         row_filter.explain_times(self.notes, self.warnings)
         kept = row_filter.apply(rows)
-        session.execute(f"{TEXT_SETTINGS}; DROP VIEW {', '.join(other.names.values())}")
+        session.execute(TEXT_SETTINGS)
         return [(staged, f"SELECT pgbr_n FROM {kept.names[staged.live.table.oid]}") for staged in tables]
 
 

@@ -13,7 +13,7 @@ from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.narrowing import Narrowing
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.staged_rows import StagedRows, temporary_name
-from jobs.repair.selections.typed_values import ValueCheck, describe_type
+from jobs.repair.selections.typed_values import ValueCheck
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
 from pgbr.util.text import quote_identifier
@@ -35,8 +35,8 @@ class RowFilter:
     ) -> None:
         self._session, self._narrowings, self._flag = session, narrowings, flag
         self._tables = {table.live.table.oid: table for table in tables}
-        self._values = self._store_all()
         self.check = ValueCheck(session, tables, narrowings, flag)
+        self._values = self._store_all()
 
     def check_values(self, *states: StagedRows) -> list[str]:
         """Refuse mistyped values and return warnings, given these rows and those that `check` has noted.
@@ -109,15 +109,20 @@ class RowFilter:
     def _store_all(self) -> dict[int, dict[str, dict[str, str]]]:
         """Return the temporary table with the values for each OID, column and operator."""
         stored: dict[int, dict[str, dict[str, str]]] = defaultdict(dict)
+        # Columns of one type share their values, because each table takes slots in the server's lock table.
+        names: dict[tuple[str, tuple[Condition, ...]], str] = {}
         for narrowing in self._narrowings:
+            table = self._tables[narrowing.table.oid]
             for column, conditions in narrowing.conditions.items():
                 by_operator = defaultdict(list)
                 for condition in conditions:
                     by_operator[condition.operator].append(condition)
-                stored[narrowing.table.oid][column] = {
-                    operator: self._store(self._tables[narrowing.table.oid], column, operator, given)
-                    for operator, given in by_operator.items()
-                }
+                own = stored[narrowing.table.oid][column] = {}
+                for operator, given in by_operator.items():
+                    key = (table.types[column].type, tuple(given))
+                    if key not in names:
+                        names[key] = self._store(table, column, operator, given)
+                    own[operator] = names[key]
         return stored
 
     def _store(self, table: ComparedTable, column: str, operator: str, conditions: list[Condition]) -> str:
@@ -125,7 +130,7 @@ class RowFilter:
         if operator in (IS_NULL, IS_NOT_NULL):
             return ""
         session, name, declared = self._session, temporary_name(), table.types[column].type
-        is_text, unlimited = describe_type(session, declared)
+        is_text, unlimited = self.check.describe_type(declared)
         session.execute(f"CREATE TEMPORARY TABLE {name} (value {unlimited})".encode())
         subject = f'the column "{column}" of {table.live.name}, whose type is {declared}'
         try:

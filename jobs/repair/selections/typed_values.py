@@ -43,6 +43,14 @@ class ValueCheck:
     flag: str
     # The texts that occurred, by the table's OID, the column and whether the search was exact.
     noted: dict[tuple[int, str, bool], set[str]] = field(default_factory=dict)
+    described: dict[str, tuple[bool, str]] = field(default_factory=dict)
+
+    def describe_type(self, declared: str) -> tuple[bool, str]:
+        """Return whether a type is text, and its name without a length or a scale, which would round."""
+        if declared not in self.described:
+            ((is_text, unlimited),) = self.session.execute(IS_TEXT, [declared])
+            self.described[declared] = is_text, unlimited
+        return self.described[declared]
 
     def reads(self, table: ComparedTable) -> bool:
         return any(one is table for one, _, _ in self._text_columns())
@@ -110,7 +118,7 @@ class ValueCheck:
         for narrowing in self.narrowings:
             table = tables[narrowing.table.oid]
             for column, conditions in narrowing.conditions.items():
-                if describe_type(self.session, table.types[column].type)[0]:
+                if self.describe_type(table.types[column].type)[0]:
                     yield (
                         table,
                         column,
@@ -141,7 +149,7 @@ class ValueCheck:
         if not texts:
             return set()
         session, name, stored = self.session, temporary_name(), f"one.{quote_identifier(column)}"
-        _, value_type = describe_type(session, table.types[column].type)
+        _, value_type = self.describe_type(table.types[column].type)
         matches = f"ARRAY[{stored}] = ARRAY[wanted.value]"
         if not is_exact:
             value_type = "text"
@@ -164,12 +172,6 @@ def _add_occurring(found: dict[Condition, str], wanted: list[tuple[Condition, st
     for condition, text in wanted:
         if text in texts:
             found.setdefault(condition, text)
-
-
-def describe_type(session: Session, declared: str) -> tuple[bool, str]:
-    """Return whether a type is text, and its name without a length or a scale, which would round values."""
-    ((is_text, unlimited),) = session.execute(IS_TEXT, [declared])
-    return is_text, unlimited
 
 
 def _trimmed(narrowing: Narrowing, spaced: set[Condition]) -> Narrowing:

@@ -6,6 +6,8 @@ import psycopg
 import pytest
 
 from jobs.repair.engine.staging import lock_table, pools
+from jobs.repair.previews.stored_selection import StoredSelector
+from jobs.repair.selections.selection import Condition, RepairSelection
 from jobs.repair.sources.from_transaction import copying
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
@@ -23,6 +25,7 @@ TENANT = """CREATE SCHEMA t{0};
 CREATE TABLE t{0}.accounts (uid serial PRIMARY KEY, plan int REFERENCES plans, name text);
 INSERT INTO t{0}.accounts (plan, name) VALUES (1, 'a{0}'), (1, 'b{0}'), (1, 'c{0}')"""
 RENAME = "UPDATE t{0}.accounts SET name = 'wrong' WHERE uid = 1"
+OWN_LOCKS = "SELECT count(DISTINCT COALESCE(relation, objid)) FROM pg_locks WHERE pid = pg_backend_pid()"
 
 
 def for_tenants(statement, count):
@@ -131,3 +134,44 @@ def test_work_for_each_dropped_table_does_not_depend_on_the_other_tables(repairs
     assert shop.run("SELECT name || state FROM t7.accounts ORDER BY uid") == ["a7new", "b7new", "c7new"]
     assert counts["reads of all names"] <= 4
     assert counts["updated catalog rows"] <= 8
+
+
+def selecting_by_name():
+    return StoredSelector([RepairSelection((), where=(Condition("name", "=", "a1", "name=a1"),))])
+
+
+def test_queries_for_a_condition_do_not_grow_with_the_square_of_the_tenants(shop, monkeypatch):
+    shop.run(f"{PLANS}; {for_tenants(TENANT, 30)}")
+    sent, execute, counts = [], psycopg.Cursor.execute, []
+
+    def recording(cursor, query, *arguments, **options):
+        sent.append(query)
+        return execute(cursor, query, *arguments, **options)
+
+    monkeypatch.setattr(psycopg.Cursor, "execute", recording)
+    for count in (3, 30):
+        changes = shop.mistake(for_tenants(RENAME, count))
+        sent.clear()
+        shop.repair(changes, selector=selecting_by_name())
+        counts.append(len(sent))
+        assert shop.ask("SELECT name FROM t1.accounts WHERE uid = 1") == ["a1"]
+    few, many = counts
+    assert many <= 11 * few
+
+
+def test_condition_takes_few_locks_for_each_tenant(shop, monkeypatch):
+    shop.run(f"{PLANS}; {for_tenants(TENANT, 20)}")
+    changes = shop.mistake(for_tenants(RENAME, 20))
+    apply, taken = StoredSelector.apply, []
+
+    def counting(selector, session, tables):
+        ((before,),) = session.execute(OWN_LOCKS)
+        apply(selector, session, tables)
+        ((after,),) = session.execute(OWN_LOCKS)
+        taken.append(after - before)
+
+    monkeypatch.setattr(StoredSelector, "apply", counting)
+    shop.repair(changes, selector=selecting_by_name())
+    assert shop.ask("SELECT name FROM t1.accounts WHERE uid = 1") == ["a1"]
+    assert shop.ask("SELECT name FROM t2.accounts WHERE uid = 1") == ["wrong"]
+    assert taken[0] <= 9 * 20
