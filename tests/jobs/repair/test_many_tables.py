@@ -109,7 +109,7 @@ def test_preview_refuses_a_repair_that_cannot_fit_the_lock_table(shop, monkeypat
     changes = shop.mistake(for_tenants(RENAME, 5))
     monkeypatch.setattr(lock_table, "lock_capacity", lambda *_: 50)
     with pytest.raises(
-        JobFailed, match=r"A repair of 5 tables needs about \d+ locks.*max_locks_per_transaction"
+        JobFailed, match=r"A repair of 5 tables needs about [\d,]+ locks.*max_locks_per_transaction"
     ):
         shop.preview(changes)
 
