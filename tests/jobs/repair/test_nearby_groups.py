@@ -154,3 +154,29 @@ def test_sessions_row_does_not_let_a_new_conflict_be_skipped(reader):
     shop.run("DELETE FROM sale WHERE id = 1")
     reader.apply(page, "failed")
     assert shop.run("SELECT party FROM sale") == [2, 2]
+
+
+def test_same_change_in_other_tenants_is_one_line_apart_from_their_normal_use(reader):
+    tenant = """CREATE SCHEMA t{0}; CREATE TABLE t{0}.customers (id int PRIMARY KEY, plan text, visits int);
+        INSERT INTO t{0}.customers VALUES (1, 'pro', 0), (2, 'pro', 0);"""
+    unlike = """CREATE SCHEMA crm; CREATE TABLE crm.customers (id int PRIMARY KEY, plan text);
+        INSERT INTO crm.customers VALUES (1, 'pro')"""
+    shop = reader.repairs.start("".join(map(tenant.format, range(8))) + unlike)
+    downgrade = "UPDATE t{}.customers SET plan = 'free';".format
+    mistake = shop.commit(downgrade(0) + downgrade(1))
+    for number in (2, 4, 6):
+        shop.run(downgrade(number) + downgrade(number + 1))
+        shop.run(f"UPDATE t{number}.customers SET visits = 1 WHERE id = 1")
+    shop.run("UPDATE crm.customers SET plan = 'free'")
+    page = reader.preview(mistake)
+
+    ((line, ids),) = offers(unfolded(page)).items()
+    assert line.startswith("3 more set plan to free")
+    page = reader.press(page, add=",".join(ids))
+    assert ", and changes 14 rows of the same table in 7 other schemas." in text(page)
+    assert "related row" not in text(page)
+    reader.apply(page)
+    for number in range(8):
+        assert shop.run(f"SELECT plan FROM t{number}.customers") == ["pro", "pro"]
+    assert shop.run("SELECT sum(visits) FROM t6.customers") == [1]
+    assert shop.run("SELECT plan FROM crm.customers") == ["free"]

@@ -219,12 +219,25 @@ def _noun(table: str, prefix: str) -> str:
     return noun
 
 
+def _namesakes(report: RepairReport, table: str) -> dict[str, int]:
+    """Count the rows to change in each table of this name in another schema, such as a tenant's."""
+    found = {}
+    for other in report.tables:
+        rows = other.inserted + other.updated + other.deleted
+        if rows and other.name != table and other.name.partition(".")[2] == table.partition(".")[2]:
+            found[other.name] = rows
+    return found
+
+
 def _rest(report: RepairReport, subject: _Subject) -> str:
     """Return the end of the sentence. It counts other rows of the subject's table apart from the rest."""
     phrases = []
     related = {}
+    namesakes = _namesakes(report, subject.table)
     for action, (verb, _) in VERBS.items():
         planned = {table.name: _planned(table, action) for table in report.tables}
+        for name in namesakes:
+            del planned[name]
         own = planned.pop(subject.table, 0)
         related[action] = sum(planned.values())
         if action == subject.action:
@@ -235,6 +248,9 @@ def _rest(report: RepairReport, subject: _Subject) -> str:
             continue
         if own:
             phrases.append(f"{verb.lower()} {pluralize(own, 'other row')} of {short_name(subject.table)}")
+    if namesakes:
+        schemas = pluralize(len(namesakes), "other schema")
+        phrases.append(f"changes {pluralize(sum(namesakes.values()), 'row')} of the same table in {schemas}")
     if rows := sum(related.values()):
         is_alike = rows == related[subject.action] and subject.action != "update" and not phrases
         phrases.append(f"{'' if is_alike else 'changes '}{pluralize(rows, 'related row')}")

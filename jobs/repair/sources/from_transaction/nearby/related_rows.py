@@ -21,6 +21,19 @@ from pgbr.postgres.wal.rows import WrongLayout, content_of, split_row
 FILES = f"SELECT relfilenode, oid, {ROOT.format('oid')} FROM pg_class WHERE relfilenode = ANY (%s::oid[])"  # noqa: S608
 ROOTS = f"SELECT relfilenode, {ROOT.format('oid')} FROM pg_class WHERE relkind = 'r'"  # noqa: S608
 
+# The tables with a given one's name and columns, such as each tenant's. The lowest OID stands for all.
+COUNTERPARTS = """
+WITH named AS (
+    SELECT oid, relname, ARRAY(
+        SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY 1
+    ) AS columns
+    FROM pg_class c WHERE relkind IN ('r', 'p') AND NOT relispartition
+    AND relname IN (SELECT relname FROM pg_class WHERE oid = ANY (%(tables)s::oid[]))
+)
+SELECT unnest(array_agg(oid)), min(oid) FROM named GROUP BY relname, columns
+HAVING array_agg(oid) && %(tables)s::oid[]
+"""
+
 Identity = tuple[Key, tuple[object, ...]]
 
 
@@ -35,7 +48,7 @@ class Write(NamedTuple):
 
 @dataclass
 class KeyReader:
-    """Reads the rows of one file of the table `root`."""
+    """Reads the rows of one file of a table. Tables with the same `root` are counterparts of each other."""
 
     root: int
     columns: list[Column]
@@ -70,10 +83,16 @@ def _identities(
 
 
 def linked_filenodes(session: Session, links: Links, tables: Iterable[int]) -> list[int]:
-    """Return the files of these tables, and of all that links lead to, directly or not."""
+    """Return the files of these tables, of their counterparts, and of all that links lead to from those."""
     roots = dict(session.execute(ROOTS))
-    reached = _reached(links, set(tables), set(roots.values()))
+    reached = _reached(links, set(_counterparts(session, tables)), set(roots.values()))
     return [filenode for filenode, root in roots.items() if root in reached]
+
+
+def _counterparts(session: Session, tables: Iterable[int]) -> dict[int, int]:
+    """Return these tables and their like in other schemas, each with the table that stands for its kind."""
+    own = {oid: oid for oid in tables}
+    return own | dict(session.execute(COUNTERPARTS, {"tables": list(own)}))
 
 
 def _reached(links: Links, start: set[int], through: set[int]) -> set[int]:
@@ -96,7 +115,8 @@ def key_readers(
     """Return readers by filenode, or none if no link leads from the `selected` files to the `others`."""
     files = session.execute(FILES, [[*selected, *others]]).fetchall()
     changed = {root for filenode, _, root in files if filenode in others}
-    reached = _reached(links, {root for filenode, _, root in files if filenode in selected}, changed)
+    counterparts = _counterparts(session, (root for filenode, _, root in files if filenode in selected))
+    reached = _reached(links, set(counterparts), changed)
     if reached.isdisjoint(changed):
         return {}
     columns = read_columns(session, [oid for _, oid, root in files if root in reached])
@@ -109,7 +129,9 @@ def key_readers(
     readers = {}
     for filenode, oid, root in files:
         if root in reached:
-            readers[filenode] = KeyReader(root, columns[oid], own_keys[root], references[root])
+            readers[filenode] = KeyReader(
+                counterparts.get(root, root), columns[oid], own_keys[root], references[root]
+            )
     return readers
 
 
