@@ -135,10 +135,10 @@ def repair_cost(result: Result) -> list[str]:
         if row["what"] in REPAIR_COSTS:
             cases.setdefault(row["case"], []).append(REPAIR_COSTS[row["what"]].format(row["ours"]))
     rows = [[case, seconds, "; ".join(others)] for case, (seconds, *others) in cases.items()]
-    return [
-        f"{_rounds(result)} Each repair had a new worker, and checksums verified its rows. {REPAIR_NOTE}",
-        markdown(["Repair", "Time", "Other costs"], rows),
-    ]
+    method = f"{_rounds(result)} Each repair had a new worker, and checksums verified its rows."
+    if any("of WAL" in case for case in cases):
+        method += f" {REPAIR_NOTE}"
+    return [method, markdown(["Repair", "Time", "Other costs"], rows)]
 
 
 def _cpu_seconds(step: Row) -> float:
