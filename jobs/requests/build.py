@@ -81,9 +81,11 @@ def build_migration(
     staged: bool,
     by: User,
 ) -> MigrationOrder:
-    name, mode = choices.name or endpoint_dbname(target, by), choices.mode
+    name = choices.name or endpoint_dbname(target, by)
+    mode = choices.mode
     if needs_new_database(source, target, choices, by=by):
-        name, mode = endpoint_dbname(source, by), "new"
+        name = endpoint_dbname(source, by)
+        mode = "new"
     return MigrationOrder(source, target, mode, name, dump_options, choices.flags, staged)
 
 

@@ -294,7 +294,8 @@ def _review_load(
 
 
 def _check_clean(result: PreflightResult, spec: RestoreSpec, inside: Session) -> Iterator[Finding]:
-    flags, toc = result.flags, spec.contents.toc
+    flags = result.flags
+    toc = spec.contents.toc
     if toc is None or not (flags.clean and flags.restores_definitions) or is_blocked(result.findings):
         return
     restored = restore_scope(toc, flags, spec.mode).toc

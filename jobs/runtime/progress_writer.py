@@ -81,7 +81,8 @@ def _report(job: Job, control: JobControl, work: ProgressSource, done: threading
 
 def save_outage(job: Job, control: JobControl, error: str) -> None:
     """Show a storage's error in the job's progress, or remove it if `error` is ""."""
-    state, message = control.progress, sanitize_text(error)
+    state = control.progress
+    message = sanitize_text(error)
     if message == state.outage:
         return
     state.outage = message

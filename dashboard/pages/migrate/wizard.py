@@ -104,7 +104,8 @@ class MigrationWizard(BaseWizard):
     def _choices(self, forms: Forms) -> Choices:
         """Give a new database that the user has not named a name that is still free."""
         choices = super()._choices(forms)
-        source, target = forms["source"].cleaned_data["end"], forms["target"].cleaned_data["end"]
+        source = forms["source"].cleaned_data["end"]
+        target = forms["target"].cleaned_data["end"]
         if not needs_new_database(source, target, choices, by=self.by):
             return choices
         return replace(choices, name=self.new_database_name(forms))

@@ -201,7 +201,8 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
 
 def _finish_committed(session: Session, plan: TablePlan, committed: Journal, loader: ArchiveLoader) -> None:
     """Assign owners and analyze. The rows are restored, so a failure here must only leave a warning."""
-    flags, lock = loader.flags, loader.lock
+    flags = loader.flags
+    lock = loader.lock
     lacks_owners = flags.skip_unavailable_owners
     try:
         with ExitStack() as stack:

@@ -19,14 +19,16 @@ from pgbr.postgres.dumpfiles.script.items import CopyData, Statement
 from pgbr.postgres.dumpfiles.script.lexer import statement_words
 from pgbr.postgres.dumpfiles.script.scanner import Scanner
 
-BARE, CONVERTED = b"\0", b"\1"
+BARE = b"\0"
+CONVERTED = b"\1"
 
 
 class CheckedConversion:
     """A script with `ending` converted to LF. Iterating raises `UnknownContent` before a doubtful value."""
 
     def __init__(self, chunks: Iterator[bytes], ending: bytes) -> None:
-        self._blocks, self._ending = line_blocks(chunks), ending
+        self._blocks = line_blocks(chunks)
+        self._ending = ending
         self._endings = bytearray(CONVERTED)  # BARE or CONVERTED for each line from `_first_line` on
         self._first_line = 0
         self._unchecked: deque[tuple[int, bytes]] = deque()  # blocks, each with the next line's number
@@ -81,7 +83,8 @@ class CheckedConversion:
         if isinstance(item, CopyData):
             self._refuse_converted(item.line, item.data.count(b"\n"))
         elif CONVERTED in self._endings_of(item.line, item.text.count(b"\n")):
-            line, position = item.line, 0
+            line = item.line
+            position = 0
             for word in statement_words(item):  # Only quoted text can have a line break inside a word.
                 line += item.text.count(b"\n", position, word.start)
                 position = word.start

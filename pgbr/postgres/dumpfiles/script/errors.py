@@ -107,3 +107,15 @@ def error_line(error: psycopg.Error, item: Statement, data_line: int) -> int:
     if position and position.isdecimal():
         return item.line + item.text.decode("utf-8", "replace")[: int(position) - 1].count("\n")
     return item.line
+
+
+def explain_characters(error: psycopg.Error, *, is_sql_ascii: bool) -> str:
+    """Return the text to append to a server error that a script's characters have caused, or ""."""
+    if isinstance(error, psycopg.errors.SyntaxError) and "\xa0" in (error.diag.message_primary or ""):
+        return ". It has a no-break space (U+00A0), as text from a web page does. Retype that space."
+    if is_sql_ascii and isinstance(error, psycopg.errors.CharacterNotInRepertoire):
+        return (
+            ". The script is in SQL_ASCII. Restore it into a database with that encoding, or name its "
+            "real encoding in SET client_encoding."
+        )
+    return ""

@@ -21,6 +21,7 @@ from pgbr.postgres.dumpfiles.script.errors import (
     ScriptError,
     ScriptFailed,
     error_line,
+    explain_characters,
     format_script_error,
     format_server_error,
     statement_head,
@@ -54,8 +55,6 @@ from pgbr.postgres.dumpfiles.script.superuser import (
 from pgbr.postgres.dumpfiles.script.truncation import HEADER
 
 BATCH_BYTES = 1 << 16
-SYNTAX_ERROR = "42601"
-INVALID_BYTES = "22021"  # character_not_in_repertoire
 _HEADER_LINE = b"\n" + HEADER + b"\n"
 _INSERT = re.compile(rb"INSERT\s", re.IGNORECASE)
 _UNKNOWN_SETTINGS = (
@@ -111,8 +110,10 @@ class ScriptLoader:
         self._role = role
         self._target_name = target_name
         self._skip = skip
-        self._rewrite, self._on_stray = rewrite, on_stray
-        self._skips, self._grants = skips, grants
+        self._rewrite = rewrite
+        self._on_stray = on_stray
+        self._skips = skips
+        self._grants = grants
         self._refused_settings = refused_settings
         self._max_errors = max_errors
         self._pinned = {name.encode(): value.encode() for name, value in (pinned or {}).items()}
@@ -459,14 +460,7 @@ class ScriptLoader:
         """Return what the script shows about the cause of a server error, as text to append to it."""
         if self._swallowed_header or _HEADER_LINE in self._current.text:
             return ". Another dump starts inside this statement, so the one before it is truncated."
-        if error.sqlstate == SYNTAX_ERROR and "\xa0" in (error.diag.message_primary or ""):
-            return ". It has a no-break space (U+00A0), as text from a web page does. Retype that space."
-        if self._sql_ascii and error.sqlstate == INVALID_BYTES:
-            return (
-                ". The script is in SQL_ASCII. Restore it into a database with that encoding, or name its "
-                "real encoding in SET client_encoding."
-            )
-        return ""
+        return explain_characters(error, is_sql_ascii=self._sql_ascii)
 
     def _fail(self, line: int, statement: str, reason: str, cause: Exception | None = None) -> None:
         if not self._accept_errors:
