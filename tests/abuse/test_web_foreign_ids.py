@@ -26,7 +26,7 @@ DATABASES = ("database", "source", "target", "database_id", "database__id__exact
 FRESH = re.compile(
     r'((csrfmiddlewaretoken|token)" value|data-live-seen|datetime|title)="[^"]*"'
     r'|data-[a-z-]+="[\d.]+"|\d+ (second|minute)s?( ago)?|just now|\d+s\b|asked=[^"& ]*'
-    r"|(\d{4}-\d\d-\d\d )?\d\d:\d\d(:\d\d)?,? UTC"
+    r"|\b\d+m( \d+s)?\b|(\d{4}-\d\d-\d\d )?\d\d:\d\d(:\d\d)?,? UTC"
 )
 
 
