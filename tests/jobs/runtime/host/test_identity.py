@@ -11,7 +11,7 @@ from pytest_django.fixtures import Settings
 from dashboard.health.doctor import connectivity
 from jobs.catalog import deletion
 from jobs.catalog.copier.lease import claim_next_copy
-from jobs.catalog.download import open_store, require_good_copies
+from jobs.catalog.download import open_copy, require_good_copies
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage, require_reachable, stored_private_keys, sync_from_settings
 from jobs.catalog.sweep.task import sweep_due
@@ -45,7 +45,7 @@ def switch_host(settings: Settings, tmp_path: Path) -> SwitchHost:
 
 def read(backup: BackupJob) -> bytes:
     copy = require_good_copies(backup)[0]
-    return b"".join(open_store(copy).read(copy.storage_key))
+    return b"".join(open_copy(copy).read())
 
 
 def test_a_new_state_directory_inherits_the_encryption_of_the_local_folder(
