@@ -76,6 +76,10 @@ def toolsets() -> list[Toolset]:
     return binaries.discover_toolsets(list(map(Path, settings.PGBR_PG_BIN)), settings.PGTOOLS_FOLDER)
 
 
+def client_majors() -> list[int]:
+    return sorted({tools.major for tools in toolsets()})
+
+
 def toolsets_for(major: int, compression: str = "none") -> list[Toolset]:
     """Return all sets of PostgreSQL client tools, after installing a suitable one if there is none.
 

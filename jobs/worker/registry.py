@@ -29,7 +29,7 @@ from jobs.metadata.sql import fetch_rows
 from jobs.models import WorkerProcess
 from jobs.models.worker import UPKEEP
 from jobs.runtime.host_identity import home_name
-from jobs.runtime.programs import recovery_features
+from jobs.runtime.programs import client_majors, recovery_features
 from jobs.runtime.scratch import free_bytes
 from pgbr.version import fingerprint
 
@@ -112,9 +112,14 @@ def remove_exited() -> int:
     Otherwise a queue would appear to be served until the heartbeat timeout. The supervisor cannot do this,
     because it has no database connection.
     """
-    siblings = WorkerProcess.objects.filter(host=socket.gethostname(), name__contains=f":{_WORKER_TOKEN}-")
+    siblings = _siblings()
     exited = [name for name, pid in siblings.values_list("name", "pid") if not _is_running(pid)]
     return _delete_unlocked(siblings.filter(name__in=exited)) if exited else 0
+
+
+def _siblings() -> QuerySet[WorkerProcess]:
+    """Return the processes of this worker."""
+    return WorkerProcess.objects.filter(host=socket.gethostname(), name__contains=f":{_WORKER_TOKEN}-")
 
 
 def _is_running(pid: int) -> bool:
@@ -135,7 +140,10 @@ def report_host_facts() -> int:
     """Store the host facts in this process's worker_processes row, if the row exists yet.
 
     This upkeep task is separate from the heartbeat, so that a hung file system cannot delay heartbeats.
+    It also records the client tools of the worker's processes, because a job can install some.
     """
+    majors = client_majors()
+    _siblings().exclude(client_majors=majors).update(client_majors=majors)
     own_row = WorkerProcess.objects.filter(host=socket.gethostname(), pid=os.getpid(), role=UPKEEP)
     return own_row.update(facts=host_facts())
 

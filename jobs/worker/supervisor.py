@@ -23,7 +23,7 @@ from jobs.models.base import Queue
 from jobs.models.pitr import PitrServer
 from jobs.models.worker import UPKEEP
 from jobs.runtime.processor import Processor
-from jobs.runtime.programs import toolsets
+from jobs.runtime.programs import client_majors
 from jobs.worker.liveness import Demand, Liveness, LivenessFile
 from jobs.worker.queue_process import CLEANUP_SECONDS, QueueProcess
 from jobs.worker.registry import ProcessIdentity, new_process_name
@@ -94,7 +94,7 @@ class Supervisor:
         # Otherwise garbage collection in a child would write to, and so copy, every shared memory page.
         gc.freeze()
         # Detect the client tools before forking, so that the children inherit the cached result.
-        self._majors = tuple(sorted({tools.major for tools in toolsets()}))
+        self._majors = tuple(client_majors())
         code = fingerprint()  # Compute and cache this now, before an upgrade can change the source files.
         alive = LivenessFile(settings.RUN_FOLDER)
         alive.remove_stale()

@@ -14,6 +14,7 @@ from dashboard.health.doctor import workers
 from jobs.models import WorkerProcess
 from jobs.models.worker import UPKEEP
 from jobs.runtime.finding import Finding, Level
+from jobs.runtime.programs import toolsets
 from jobs.worker.registry import (
     ProcessIdentity,
     host_facts,
@@ -51,6 +52,17 @@ def test_worker_records_its_host_details_only_after_its_first_heartbeat() -> Non
     assert abs(told["clock_ahead"]) < 60
     assert told["open_files"] != 0
     assert told["scratch_free"] > 0
+
+
+def test_worker_records_the_client_tools_that_were_installed_after_its_start() -> None:
+    record_heartbeat(ProcessIdentity(new_process_name("backup"), "backup", client_majors=(9,)))
+    other = alive("backup")
+
+    report_host_facts()
+
+    installed = sorted({tools.major for tools in toolsets()})
+    assert WorkerProcess.objects.exclude(pk=other.pk).get().client_majors == installed != [9]
+    assert WorkerProcess.objects.get(pk=other.pk).client_majors == []
 
 
 def test_doctor_reports_ok_for_a_worker_on_a_healthy_host() -> None:
