@@ -112,3 +112,26 @@ def test_open_pages_stop_offering_a_backup_whose_file_a_download_found_missing(
     for url in (page_of(job), f"/admin/jobs/database/{ada.database.pk}/overview/"):
         page.goto(url)
         expect(page.locator(".badge-failed", has_text="no valid copy").first).to_be_visible()
+
+
+def test_schedules_page_drops_the_notice_of_a_failed_run_after_a_good_one(
+    ada: Person, s3_storage: Storage, log_in: LogIn, start_worker: Any
+) -> None:
+    schedule = services.create(ada.database, Plan("nightly", "0 2 1 1 *", drill_days=None), by=ada.user)
+    storages = Storage.objects.filter(pk=s3_storage.pk)
+    storages.update(access_key_id="revoked")
+    failed = services.run_now(schedule, by=ada.user)
+    start_worker()
+    until(BackupJob.objects.filter(pk=failed, status="failed").exists, "the backup fails")
+    page = log_in("grace")
+    page.goto(f"/admin/schedules/schedule/{schedule.pk}/change/")
+    mark_page(page)
+    notice = page.locator(".notice", has_text="Last run failed")
+    expect(notice).to_be_visible()
+
+    storages.update(access_key_id=s3_storage.access_key_id)
+    job = services.run_now(schedule, by=ada.user)
+    until(lambda: completed(job), "the backup completes")
+
+    expect(notice).to_have_count(0)
+    assert was_not_reloaded(page)
