@@ -152,7 +152,7 @@ COPIES_CORRUPT = ProblemKind(
     notice=Notice("copies", EventKind.STORAGE, "There are no more corrupt or missing copies in {storage}"),
 )  # fmt: skip
 BACKUP_SHRANK = ProblemKind(
-    "anomaly", Severity.BAD, "has much less data than before", "databases have much less data than before",
+    "anomaly", Severity.BAD, "has changed unexpectedly", "databases have changed unexpectedly",
     "If a table was emptied by mistake, first stop the applications that write to it. "
     "If this is expected, acknowledge the alert. The previous backup is kept until then.",
     "The backup of {name}", Notice("alarm", EventKind.SHRUNK, "The anomaly alert for {name} is resolved"),

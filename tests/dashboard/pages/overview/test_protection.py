@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 from django.core.management import call_command
+from django.test import Client
 from django.utils.html import strip_tags
 
 from jobs.models import BackupJob, Database, MigrationJob, PitrServer, RestoreJob, Storage
@@ -124,6 +125,17 @@ def test_a_database_is_not_ok_while_a_problem_concerns_it(shop: Database, server
     assert "OK" in cell(shop.user, "Status")
     BackupJob.objects.filter(database=shop).update(alarm=["orders is empty."])
     assert "Problem" in cell(shop.user, "Status")
+
+
+def test_alert_for_a_backup_that_grew_does_not_claim_a_loss(
+    shop: Database, server: PitrServer, client: Client
+) -> None:
+    grown = "The backup is 67,000,000 bytes. The previous one was 110,000 bytes."
+    assert BackupJob.objects.filter(database=shop).update(alarm=[grown])
+    client.force_login(shop.user)
+    page = client.get("/admin/").content.decode()
+    assert grown in page
+    assert "has changed unexpectedly" in page
 
 
 def test_recovery_of_another_server_or_in_a_lost_storage_does_not_count(server: PitrServer) -> None:
