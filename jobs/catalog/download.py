@@ -86,11 +86,11 @@ def download_filename(backup: BackupJob, copy: BackupCopy) -> str:
 
 def decryption_command(path: str | None) -> str:
     """Return the command that decrypts a downloaded backup, or its standard input if `path` is None."""
-    age = "age --decrypt --identity KEY_FILE"
+    age = ["age", "--decrypt", "--identity", "KEY_FILE"]
     if path is None:
-        return age
+        return shlex.join(age)
     plain = path.removesuffix(ENCRYPTED_SUFFIX) if path.endswith(ENCRYPTED_SUFFIX) else f"{path}.decrypted"
-    return f"{age} {shlex.join(['--output', plain, path])}"
+    return shlex.join([*age, "--output", plain, path])
 
 
 def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
