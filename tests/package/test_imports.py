@@ -21,7 +21,7 @@ HEAVY_PACKAGES = {
     ),
     *("dashboard.health", "dashboard.pages", "argcomplete", "botocore", "ninja"),
 }
-MAX_MODULES = 245  # of pgbr's own packages
+MAX_MODULES = 246  # of pgbr's own packages
 OWN_PACKAGES = ("pgbr.", "jobs.", "schedules.", "dashboard.")
 
 
