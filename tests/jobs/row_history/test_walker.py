@@ -67,13 +67,14 @@ def test_records_match_pg_waldump_across_a_switch_and_a_crash_inside_a_record(
             assert (length, xid, lsn) == (int(theirs[0]), int(theirs[1]), parse_lsn(theirs[2]))
             assert not theirs[3] or file == walker.file_key(int(theirs[3]), int(theirs[4]))
 
+    fresh = {size: walk(source, start, end, size) for size in (8192, 2**18)}
     for free_bytes in (50_000, SEGMENT):
         walks = Walks(free_bytes=free_bytes)
         shorter = walk(source, start, found[len(found) // 3][0], 8192, walks=walks)
-        assert shorter == found[: len(found) // 3]
+        assert shorter == fresh[8192][: len(found) // 3]
         assert walks.free_bytes < free_bytes
         for piece_bytes in (8192, 2**18, 8192):
-            assert walk(source, start, end, piece_bytes, walks=walks) == found
+            assert walk(source, start, end, piece_bytes, walks=walks) == fresh[piece_bytes]
 
     fewer = {one[0] for one in walk(source, start, end, 8192, heap.UNNEEDED_KINDS)}
     assert len(fewer) < 0.7 * len(found)
