@@ -64,10 +64,14 @@ def _facts_query(staged: Staged) -> str:
     One query has all columns, because the server's cost for opening a table grows with the table's width.
     """
     columns = _changed_columns(staged)
-    numbers = [column.name for column in columns if is_number(column.base_type)]
-    largest = [
-        f"max({quote_identifier(one.name)})::numeric" if one.name in numbers else "NULL" for one in columns
-    ]
+    numbers = []
+    largest = []
+    for column in columns:
+        if is_number(column.base_type):
+            numbers.append(column.name)
+            largest.append(f"max({quote_identifier(column.name)})::numeric")
+        else:
+            largest.append("NULL")
     values = " UNION ALL ".join(
         f"(SELECT {column_list(numbers)} FROM {table} LIMIT {MAX_ROWS})" for table in (staged.old, staged.new)
     )
