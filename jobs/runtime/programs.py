@@ -77,6 +77,7 @@ def toolsets() -> list[Toolset]:
 
 
 def client_majors() -> list[int]:
+    """Return the major versions of the PostgreSQL client tools on this host."""
     return sorted({tools.major for tools in toolsets()})
 
 

@@ -64,7 +64,7 @@ class Command(UserCommand):
         self.print_lines(text.format_table(HEADERS, rows, right=[4]))
         for alert in dict.fromkeys(shown):
             name = text.printable(alert.raised_by.database_name)
-            self.print_notice(f"The marked backups of {name} are in doubt. {alert.advice}")
+            self.print_notice(f"The marked backups of {name} may have missing or wrong data. {alert.advice}")
 
 
 def _newest_backups(user: User, options: dict[str, Any]) -> list[BackupJob]:
