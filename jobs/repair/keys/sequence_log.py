@@ -19,12 +19,13 @@ from jobs.pitr.transactions.scan import files_of, read_batches
 from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
 from jobs.repair.engine.tables.key_columns import SequenceColumn
+from jobs.repair.keys.deletes import Deletes
 from jobs.repair.keys.verdict import Range
 from jobs.runtime.control import JobControl
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
-from pgbr.postgres.wal.control_records import COMMITS, read_ending
+from pgbr.postgres.wal.control_records import COMMITS, ENDINGS, read_ending
 from pgbr.postgres.wal.heap import DELETE, INSERT, MULTI_INSERT, NEW_PAGE, UPDATES
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.sequences import Start, starts_since
@@ -92,7 +93,7 @@ class SequenceLog:
     def _noting_deletes(
         self, batches: Iterator[Batch], since: datetime, major: int, database_oid: int
     ) -> Iterator[Batch]:
-        deleters: dict[int, int] = {}
+        deletes = Deletes()
         first_deletes: dict[int, int] = {}
         last_inserts: dict[int, int] = {}
         is_reached = False
@@ -100,17 +101,19 @@ class SequenceLog:
             with parsing(batch):
                 for lsn, start, length, xid, kind, file in batch.records:
                     if kind == DELETE:
-                        deleters[file] = xid
+                        deletes.add(xid, file, lsn)
                         first_deletes.setdefault(file, lsn)
                     elif kind in INSERTS:
                         last_inserts[file] = lsn
-                    elif not is_reached and kind in COMMITS:
+                    elif kind in ENDINGS and (deletes.has_open or not is_reached):
                         ending = read_ending(batch.data[start : start + length], xid, kind, major)
-                        is_reached = ending.time > since
-                        if not is_reached:
-                            deleters = {key: one for key, one in deleters.items() if one not in ending.xids}
+                        is_reached = is_reached or (kind in COMMITS and ending.time > since)
+                        if is_reached and kind in COMMITS:
+                            deletes.keep(ending.xids)
+                        else:
+                            deletes.discard(ending.xids)
             yield batch
-        self.deleters = _by_filenode(deleters, database_oid)
+        self.deleters = _by_filenode(deletes.deleters(), database_oid)
         self.first_deletes = _by_filenode(first_deletes, database_oid)
         self.last_inserts = _by_filenode(last_inserts, database_oid)
 

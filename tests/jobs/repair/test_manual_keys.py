@@ -222,6 +222,31 @@ def test_harmless_setval_casts_no_doubt_on_the_newest_users(repairs, monkeypatch
     assert shop.run(AUTHORS) == ["a: renamed"]
 
 
+@pytest.mark.parametrize(
+    "attempt",
+    ["BEGIN; {}; ROLLBACK", "BEGIN; SAVEPOINT s; {}; ROLLBACK TO s; COMMIT"],
+    ids=["transaction", "savepoint"],
+)
+def test_delete_that_was_rolled_back_casts_no_doubt_on_the_newest_users(repairs, attempt):
+    shop = repairs.start("SELECT")
+    shop.run(SITE + "INSERT INTO posts VALUES ('a', 100)")
+    mistake = shop.commit("DELETE FROM posts")
+    shop.run(attempt.format("DELETE FROM users WHERE id = 7"))
+    shop.run(f"{STRANGER}; UPDATE users SET name = 'renamed'")
+    repairs.repair(*each(mistake))
+    assert shop.run(AUTHORS) == ["a: renamed"]
+
+
+def test_delete_that_was_rolled_back_does_not_hide_an_earlier_one(repairs):
+    shop = repairs.start("SELECT")
+    shop.run(IMPORTED)
+    mistake = shop.commit("DELETE FROM posts")
+    shop.run(f"{DELETE_ANN}; {STRANGER}; DELETE FROM users WHERE id > 51")
+    shop.run("BEGIN; DELETE FROM users WHERE id = 7; ROLLBACK")
+    repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
+    assert shop.run(AUTHORS) == ["cy: cy"]
+
+
 def test_sign_up_during_the_job_is_not_taken_for_a_manual_key(repairs, monkeypatch):
     shop = repairs.start("SELECT")
     shop.run(SITE + "INSERT INTO posts VALUES ('a', 100)")
