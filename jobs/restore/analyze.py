@@ -17,11 +17,14 @@ from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 
 # What a plain ANALYZE covers, largest first. Partitions are analyzed with their root, whose size is 0.
+# A catalog comes with the statistics of its template, which hold until it has grown by a tenth.
 TABLES = """
 SELECT n.nspname, c.relname, c.relkind = 'p' OR size >= %s
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace,
     pg_catalog.pg_relation_size(c.oid) AS size
 WHERE c.relkind IN ('r', 'm', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
+    AND NOT (n.nspname IN ('pg_catalog', 'information_schema')
+        AND size <= 1.1 * c.relpages * pg_catalog.current_setting('block_size')::int)
 ORDER BY c.relkind = 'p' DESC, size DESC
 """
 # Another session pays off for one large table, or for this many small ones.
@@ -32,21 +35,19 @@ BATCH = 50  # small tables in one statement
 def analyze_database(lock: TargetLock, name: str, jobs: int, control: JobControl) -> None:
     """Analyze the database `name` in at most `jobs` sessions. Raises `psycopg.Error` or `PgToolsError`."""
     with cancellable_session(lock, name, control) as session:
-        # A plain ANALYZE needs no second connection, no schema privileges and no names in UTF-8.
-        with suppress(psycopg.Error, PgToolsError):
-            if jobs > 1 and _analyze_in_parallel(session, lock, name, jobs, control):
-                return
+        try:
+            _analyze_by_table(session, lock, name, jobs, control)
+        except psycopg.Error, PgToolsError:
+            control.check()
+            lock.check()
+            session.execute("ANALYZE")  # This needs no schema privileges, and no names in UTF-8.
         control.check()
         lock.check()
-        session.execute("ANALYZE")
 
 
-def _analyze_in_parallel(first: Session, lock: TargetLock, name: str, jobs: int, control: JobControl) -> bool:
-    """Analyze table by table and return True, or return False if there is too little to share."""
+def _analyze_by_table(first: Session, lock: TargetLock, name: str, jobs: int, control: JobControl) -> None:
     tables = first.execute(TABLES, [LARGE_BYTES]).fetchall()
-    jobs = min(jobs, sum(large for _, _, large in tables) + len(tables) // SMALL_TABLES)
-    if jobs < 2:
-        return False
+    jobs = max(min(jobs, sum(large for _, _, large in tables) + len(tables) // SMALL_TABLES), 1)
     pending = deque([sql.Identifier(schema, table)] for schema, table, is_large in tables if is_large)
     small = [sql.Identifier(schema, table) for schema, table, is_large in tables if not is_large]
     pending.extend(small[start : start + BATCH] for start in range(0, len(small), BATCH))
@@ -59,13 +60,14 @@ def _analyze_in_parallel(first: Session, lock: TargetLock, name: str, jobs: int,
         finally:
             pending.clear()
 
-    with ExitStack() as stack:
-        others = [stack.enter_context(cancellable_session(lock, name, control)) for _ in range(jobs - 1)]
-        with ThreadPoolExecutor(jobs, "analyze") as pool:
-            list(pool.map(work, [first, *others]))
-    control.check()
-    lock.check()
-    return True
+    with ExitStack() as stack, ThreadPoolExecutor(jobs, "analyze") as pool:
+        running = [pool.submit(work, first)]
+        with suppress(psycopg.Error, PgToolsError):  # At a connection limit, fewer sessions do the work.
+            while pending and len(running) < jobs:
+                session = stack.enter_context(cancellable_session(lock, name, control))
+                running.append(pool.submit(work, session))
+        for each in running:
+            each.result()
 
 
 @contextmanager

@@ -157,7 +157,7 @@ def test_parallel_migration_cancelled_at_any_short_step_leaves_the_target_unchan
         elif step == "dumps":
             before(monkeypatch, Transfer, "_supervise", stop)
         elif step == "analyze":
-            before(monkeypatch, analyze, "_analyze_in_parallel", stop)
+            before(monkeypatch, analyze, "_analyze_by_table", stop)
         elif step == "swap":
             before(monkeypatch, settings, "apply_settings", stop)
         thread = restores.run("migration")
@@ -178,7 +178,7 @@ def test_parallel_migration_cancelled_at_any_short_step_leaves_the_target_unchan
     ["migrate.snapshot._lock_and_export", "migrate.transfer.Transfer._start_dumps",
      "migrate.stream.Stream.read_toc", "migrate.transfer.PartLoader.load", "migrate.stream.Stream.feed",
      "migrate.transfer.Transfer._finish", "list-3", "list-4", "list-5",
-     "restore.analyze._analyze_in_parallel", "target.destination._swap"],
+     "restore.analyze._analyze_by_table", "target.destination._swap"],
 )  # fmt: skip
 def test_parallel_migration_of_a_killed_worker_is_rerun_by_another_worker(
     restores: Restores, shop: Source, small: Source, monkeypatch: pytest.MonkeyPatch, step: str

@@ -213,6 +213,16 @@ def test_restore_with_a_large_table_analyzes_every_table_in_several_sessions(
 
 
 @pytest.mark.django_db(transaction=True)
+def test_restore_analyzes_only_the_catalogs_that_have_grown(restores, make_source):
+    tables = "".join(f"CREATE TABLE t{each} (id int PRIMARY KEY);" for each in range(100))
+    row = restore(restores, restores.backups.take(make_source(17, tables).url, {}), {})
+
+    count = "SELECT pg_stat_get_analyze_count('{}'::regclass)"
+    names = ("t99", "pg_attribute", "pg_operator")
+    assert [number(servers.get(17), row.target_name, count.format(name)) for name in names] == [1, 1, 0]
+
+
+@pytest.mark.django_db(transaction=True)
 def test_checksum_mismatch_found_after_the_load_fails_the_restore_before_the_swap(
     failing: Failing, shop: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
