@@ -21,6 +21,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from dashboard.accounts.transfer_scope import TransferScope
+from jobs import kinds
 from jobs.access.audit import record_event
 from jobs.access.destructive import Effect, report
 from jobs.access.roles import (
@@ -226,11 +227,13 @@ def _record_transfer(
 
 def plan_changes(scope: TransferScope, new: User) -> TransferChanges:
     """Return the changes that an ownership transfer would make, without making them."""
+    restores = scope.restores().filter(kind=kinds.RESTORE.key)
     rows: list[QuerySet[Any]] = [
-        scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
-        scope.uploads(),
+        scope.databases(), scope.schedules(), scope.backups(), restores, scope.migrations(), scope.uploads(),
     ]  # fmt: skip
     found = TransferChanges(counts={str(each.model._meta.verbose_name_plural): each.count() for each in rows})
+    if others := scope.restores().exclude(kind=kinds.RESTORE.key).count():  # such as drills and repairs
+        found.counts["other jobs"] = others
     if expired := scope.expired_runs().count():
         found.counts["expired runs"] = expired
     if servers := scope.pitr_servers().count():

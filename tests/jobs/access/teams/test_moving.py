@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from django.contrib.auth.models import User
@@ -71,6 +72,13 @@ def test_moving_a_database_to_a_team_moves_its_backups_jobs_schedules_and_storag
     assert call("list_jobs", "--user", "ada", "--json").objects == []
     for page in ("job-list", "admin:jobs_activityevent_changelist"):
         assert str(ada.backup.pk) in text(browser_in(ops, bob).get(reverse(page)))
+
+
+def test_move_does_not_count_a_drill_as_a_restore(ops, ada):
+    RestoreJob.objects.create(id=uuid4(), user=ada.user, database=ada.database, kind="drill", mode="drill")
+    summary = plan_move([ada.database], ops, by=ada.user).describe()[0]
+    assert "1 other job" in summary
+    assert "restore" not in summary
 
 
 def test_moved_database_gets_the_old_owners_name_as_suffix_on_a_name_conflict(
