@@ -35,6 +35,7 @@ from jobs.repair.engine.steps import (
 from jobs.repair.engine.tables.search_path import explaining_errors
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.util.groups import group_by
 
 
 def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> RepairReport:
@@ -69,11 +70,14 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
 
 
 def _add_groups(session: Session, chosen: Chosen, report: RepairReport) -> None:
+    found = group_by(chosen.groups, lambda group: group.table)
+    parts = group_by(chosen.parts, lambda part: part.table)
     for staged in chosen.tables:
-        counted = list(groups.count_outcomes(session, staged, chosen.groups))
+        name = staged.live.name
+        counted = list(groups.count_outcomes(session, staged, found[name]))
         report.groups.extend(counted)
         report.common_values.extend(groups.common_values(session, staged, counted))
-        report.parts.extend(groups.count_part_conflicts(session, staged, chosen.parts, counted))
+        report.parts.extend(groups.count_part_conflicts(session, staged, parts[name], counted))
     report.common_values.extend(chosen.common_values)
     report.groups.sort(key=lambda group: (report.place_of(group.table), -group.rows))
     report.warnings.extend(overlap_cautions(report))

@@ -12,7 +12,7 @@ from itertools import permutations
 from jobs.repair.engine.keys import reused_keys
 from jobs.repair.engine.model.changes import Changes, describe_reasons
 from jobs.repair.engine.model.conventions import MIGRATION_TABLES, tree_among
-from jobs.repair.engine.model.report import Conflict, RepairReport
+from jobs.repair.engine.model.report import Conflict, Group, RepairReport
 from jobs.repair.engine.model.table_counts import TableReport
 from jobs.repair.engine.planning import counters, edited_keys, last_copies, remaining_inserts, trees
 from jobs.repair.engine.planning.policy import Policy
@@ -26,6 +26,7 @@ from jobs.risks.found import FoundRisk
 from jobs.runtime.summaries import UNCHECKED_PREFIX
 from jobs.target.tables.triggers import check_repack, describe_triggers
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.groups import group_by
 from pgbr.util.text import format_names, join_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -189,12 +190,15 @@ def interleaved_cautions(conflicts: Sequence[Conflict]) -> Iterator[str]:
 
 def overlap_cautions(report: RepairReport) -> Iterator[str]:
     """Yield a warning if a group may combine the mistake with an intended change of another column."""
-    for group, other in permutations(report.groups, 2):
+    pairs: list[tuple[Group, Group]] = []
+    for groups in group_by(report.groups, lambda group: group.table).values():
+        pairs += permutations(groups, 2)
+    for group, other in pairs:
         bookkeeping = set(report.outline_of(group.table).bookkeeping)
         columns = set(group.columns) - bookkeeping
         if tree_among(other.columns):  # A nested set shifts one bound in some rows, and both in others.
             continue
-        if group.table == other.table and columns and columns < set(other.columns) - bookkeeping:
+        if columns and columns < set(other.columns) - bookkeeping:
             others = format_names(set(other.columns) - bookkeeping - columns)
             yield (
                 f"In some rows of {group.table}, {format_names(columns)} changed together with {others}. If "

@@ -22,6 +22,7 @@ from jobs.repair.engine.tables.column_types import is_number
 from jobs.repair.engine.tables.links import Key, Links, read_linked_tables
 from jobs.risks.found import FoundRisk
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.groups import group_by
 from pgbr.util.text import format_names, join_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -88,6 +89,7 @@ class _Search:
             if child.table != parent.table and not names_writer(child.columns[0]):
                 self._children[parent.table].append((parent, child))
             self._referring[child.table].update(child.columns)
+        self._to_parents = group_by(links.among(self._staged), lambda step: step[0].table)
         self._paths: list[tuple[Staged, list[Step]]] = []
         for staged in tables:
             if _originals(staged):
@@ -107,7 +109,7 @@ class _Search:
         oid = staged.live.table.oid
         starts: list[list[Step]] = [[]]
         if not self._children[oid]:
-            starts = [[step] for step in self._links.among(self._staged) if step[0].table == oid]
+            starts = [[step] for step in self._to_parents[oid]]
         for start in starts:
             for first in self._children[start[0][1].table if start else oid]:
                 if first[1].table != oid:

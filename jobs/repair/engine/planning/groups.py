@@ -117,14 +117,14 @@ def _outcomes(staged: Staged) -> str:
 def count_part_conflicts(
     session: Session, staged: Staged, parts: list[Group], counted: list[Group]
 ) -> Iterator[Group]:
-    """Yield the table's parts among `parts` with their conflicts, given the result of `count_outcomes`."""
+    """Yield the table's `parts` with their conflicts, given the result of `count_outcomes`."""
     by_id = {group.id: group for group in counted}
     has_conflict = f"pgbr_n IN (SELECT pgbr_n FROM {staged.plan} WHERE pgbr_conflict IS NOT NULL)"
     conflicts = _count_by_column(session, staged, has_conflict)
     for part in parts:
-        if part.table == staged.live.name and part.columns:
+        if part.columns:
             yield replace(part, conflicts=conflicts.get(part.columns[0], 0))
-        elif part.table == staged.live.name:
+        else:
             yield by_id.get(part.id, part)
 
 

@@ -228,7 +228,7 @@ def _successors(
         name = names.get(column.number)
         # A table that was found by its name may have been created again, with other numbers.
         if name in free and (changes.oid or name == column.name):
-            if not is_undo and _was_superseded(changes, column, name, writable):
+            if not is_undo and name != column.name and _was_superseded(changes, column, name, writable):
                 continue
             found[column.name] = free.pop(name)
     for column in unmapped:
