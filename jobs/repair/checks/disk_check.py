@@ -75,9 +75,9 @@ def _reason_in_period(order: RepairOrder, dumps: Sequence[DumpedTables], *, is_p
 
 def _has_dropped_column(session: Session, columns: Sequence[str], tables: Sequence[Table]) -> bool:
     absent = set(columns)
-    for table in tables:
-        names = [column.name for column in catalog.describe(session, table).columns]
-        absent = {text for text in absent if not find_in_table(text, table.key, names)}
+    for live in catalog.describe_all(session, tables if absent else []).values():
+        names = [column.name for column in live.columns]
+        absent = {text for text in absent if not find_in_table(text, live.table.key, names)}
     return bool(absent)
 
 

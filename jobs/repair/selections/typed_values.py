@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 from jobs.repair.engine.tables import live_table
 from jobs.repair.engine.tables.errors import without_values
@@ -53,7 +54,7 @@ class ValueCheck:
         return self.described[declared]
 
     def reads(self, table: ComparedTable) -> bool:
-        return any(one is table for one, _, _ in self._text_columns())
+        return any(True for _ in self._text_columns_of(table))
 
     def may_trim(self) -> bool:
         """Return whether `run` can change what the conditions select."""
@@ -61,9 +62,7 @@ class ValueCheck:
 
     def note(self, table: ComparedTable, rows: StagedRows) -> None:
         """Record which values occur in some of a table's rows, and what was perhaps meant by the others."""
-        for owner, column, given in self._text_columns():
-            if owner is not table:
-                continue
+        for column, given in self._text_columns_of(table):
             conditions = [*given, *(one.trimmed() for one in given)]
             exact = self._note(table, column, rows, {one.value for one in conditions}, is_exact=True)
             readings: set[str] = set()
@@ -117,13 +116,17 @@ class ValueCheck:
         tables = {table.live.table.oid: table for table in self.tables}
         for narrowing in self.narrowings:
             table = tables[narrowing.table.oid]
-            for column, conditions in narrowing.conditions.items():
-                if self.describe_type(table.types[column].type)[0]:
-                    yield (
-                        table,
-                        column,
-                        [one for one in conditions if one.operator not in (IS_NULL, IS_NOT_NULL)],
-                    )
+            for column, given in self._text_columns_of(table):
+                yield table, column, given
+
+    def _text_columns_of(self, table: ComparedTable) -> Iterator[tuple[str, list[Condition]]]:
+        for column, conditions in self._conditions.get(table.live.table.oid, {}).items():
+            if self.describe_type(table.types[column].type)[0]:
+                yield column, [one for one in conditions if one.operator not in (IS_NULL, IS_NOT_NULL)]
+
+    @cached_property
+    def _conditions(self) -> dict[int, dict[str, list[Condition]]]:
+        return {narrowing.table.oid: narrowing.conditions for narrowing in self.narrowings}
 
     def _find(
         self, conditions: list[Condition], texts_of: Callable[[Condition], Iterable[str]], *, is_exact: bool

@@ -59,9 +59,10 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {} ORDER BY 
 """
 NAMED = "(n.nspname, c.relname) IN (SELECT * FROM unnest(%s::name[], %s::name[]))"
 # pg_partition_tree() and pg_publication_tables take locks, which a pre-flight check must not wait for.
-PARTITIONS = """c.oid IN (WITH RECURSIVE tree(id) AS (
+# With IN instead of an array, the server would read all of pg_class.
+PARTITIONS = """c.oid = ANY (ARRAY(WITH RECURSIVE tree(id) AS (
     SELECT unnest(%s::oid[]) UNION SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id
-    JOIN pg_class p ON p.oid = inhrelid AND p.relispartition) SELECT id FROM tree)"""
+    WHERE (SELECT relispartition FROM pg_class WHERE oid = inhrelid)) SELECT id FROM tree))"""
 INHERITING = """NOT c.relispartition AND c.relpersistence <> 't' AND c.oid IN (WITH RECURSIVE tree(id) AS (
     SELECT inhrelid FROM pg_inherits WHERE inhparent = ANY (%s::oid[])
     UNION SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) SELECT id FROM tree)"""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
@@ -19,7 +20,6 @@ from jobs.repair.sources.from_backup.plan import RepairPlan
 from jobs.repair.sources.from_backup.renames import OldColumns, with_names
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
-from jobs.target.tables.queries import Table
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -57,7 +57,8 @@ def plan_period(
     with read_only_transaction(session):
         roots = plan.by_live_root(session, earlier)
         old_columns = OldColumns(earlier, roots, map_columns)
-        tables = [planner.compared(table, keys, old_columns) for table, keys in roots.items()]
+        described = catalog.describe_all(session, list(roots))
+        tables = [planner.compared(described[root.oid], keys, old_columns) for root, keys in roots.items()]
         references = catalog.references(session, [table.live.table for table in tables])
         refuse_unrelated_keys(session, selection, [table.live for table in tables])
     plan.require_known_columns(selection, tables)
@@ -78,6 +79,16 @@ def _require_all_rows(dump: DumpedTables) -> None:
         )
 
 
+def _tables_with_rows(dump: DumpedTables) -> defaultdict[RelationKey, list[RelationKey]]:
+    """Return for each table those at or below it that have rows in the dump."""
+    below = defaultdict(list)
+    for key in dump.selected:
+        if key in dump.rows:
+            for table in dump.lineage(key):
+                below[table].append(key)
+    return below
+
+
 class _Planner:
     def __init__(
         self, session: Session, earlier: DumpedTables, later: DumpedTables | None, selection: RepairSelection
@@ -86,9 +97,10 @@ class _Planner:
         self.later_parts: dict[int, list[RelationKey]] = {}
         self.reverted: dict[int, list[str]] = {}
         self.warnings: list[str] = []
+        self._later_rows = _tables_with_rows(later) if later else defaultdict(list)
 
-    def compared(self, table: Table, keys: list[RelationKey], old_columns: OldColumns) -> ComparedTable:
-        live, kinds = catalog.describe(self._session, table), self._selection.kinds
+    def compared(self, live: Description, keys: list[RelationKey], old_columns: OldColumns) -> ComparedTable:
+        table, kinds = live.table, self._selection.kinds
         plan.refuse_key_columns(live, self._selection.columns)
         self.later_parts[table.oid] = self._find_later_parts(keys)
         old_columns.refuse_likely_renames(live, self._selection.columns)
@@ -142,12 +154,10 @@ class _Planner:
         if self._later is None:
             tree = queries.with_partitions(self._session, queries.find_tables(self._session, keys))
             return [table.key for table in tree if table.kind == "r"]
-        wanted = set(keys)
         parts: list[RelationKey] = []
-        for key in self._later.selected:
-            if key in self._later.rows and wanted.intersection(self._later.lineage(key)):
-                parts.append(key)
-        return parts
+        for key in keys:
+            parts += self._later_rows[key]
+        return list(dict.fromkeys(parts))
 
     def _refuse_excluded_partitions(self, keys: list[RelationKey], own: set[RelationKey]) -> None:
         """Refuse a partition that both backups have left out, because its rows would silently stay wrong."""
