@@ -1,4 +1,4 @@
-"""Grouping of items by a key, so that a loop over the keys need not search all items each time."""
+"""Grouping of items, so that a loop over the groups need not search all items each time."""
 
 from __future__ import annotations
 
@@ -12,3 +12,14 @@ def group_by[Item, Key](items: Iterable[Item], key: Callable[[Item], Key]) -> de
     for item in items:
         groups[key(item)].append(item)
     return groups
+
+
+def linked_groups[Item](items: Iterable[Item], links: Iterable[tuple[Item, Item]]) -> list[list[Item]]:
+    """Return the groups of items that are linked directly or through other items, in their order."""
+    group_of = {item: [item] for item in items}
+    for one, other in links:
+        if one in group_of and other in group_of and group_of[one] is not group_of[other]:
+            smaller, larger = sorted((group_of[one], group_of[other]), key=len)
+            larger.extend(smaller)
+            group_of.update(dict.fromkeys(smaller, larger))
+    return list(group_by(group_of, lambda item: group_of[item][0]).values())

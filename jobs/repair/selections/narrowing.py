@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from jobs.repair.engine.tables.catalog import Reference
@@ -49,11 +49,15 @@ def plan_narrowing(
 
 def filtering_parents(narrowings: Sequence[Narrowing]) -> set[int]:
     """Return the tables through which a filter selects others. It needs their unchanged rows too."""
-    parents: set[int] = set()
+    return {parent for _, parent in filtering_links(narrowings)}
+
+
+def filtering_links(narrowings: Sequence[Narrowing]) -> Iterator[tuple[int, int]]:
+    """Yield the OID of each table with that of each parent through which it is narrowed."""
     for narrowing in narrowings:
         for links in narrowing.references:
-            parents.update(link.parent.root for link in links)
-    return parents
+            for link in links:
+                yield narrowing.table.oid, link.parent.root
 
 
 class _Planner:

@@ -78,12 +78,14 @@ class RowFilter:
         return {text.encode() for (text,) in rows}
 
     def apply(self, rows: StagedRows) -> StagedRows:
-        """Return the rows that meet their table's conditions, and refer to rows that do."""
+        """Return the rows that meet their table's conditions, and refer to such rows among `rows`."""
         if not self._narrowings:
             return rows
         kept = StagedRows(self._session, rows.tables)
-        parents = {oid: kept.typed(table) for oid, table in self._tables.items()}
+        parents = {table.live.table.oid: kept.typed(table) for table in rows.tables}
         for narrowing in self._narrowings:
+            if narrowing.table.oid not in parents:
+                continue
             table = self._tables[narrowing.table.oid]
             selections = self.selections(narrowing, rows, parents)
             is_kept = " AND ".join(f"ctid IN ({selection})" for selection in selections)

@@ -5,9 +5,11 @@ from collections import Counter
 import psycopg
 import pytest
 
+from jobs.repair.engine.explaining import cautions
 from jobs.repair.engine.staging import lock_table, pools
 from jobs.repair.previews.stored_selection import StoredSelector
 from jobs.repair.selections.selection import Condition, RepairSelection
+from jobs.repair.sources.from_period.difference import Difference
 from jobs.repair.sources.from_transaction import copying
 from jobs.runtime.interface import JobFailed
 from jobs.target.tables import queries
@@ -16,6 +18,7 @@ from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.rows import reasons
 from tests.jobs.repair.rows import shop as shop
+from tests.jobs.repair.test_reissued_keys import dump
 from tests.servers import SUPERUSER
 
 pytestmark = pytest.mark.slow
@@ -175,3 +178,39 @@ def test_condition_takes_few_locks_for_each_tenant(shop, monkeypatch):
     assert shop.ask("SELECT name FROM t1.accounts WHERE uid = 1") == ["a1"]
     assert shop.ask("SELECT name FROM t2.accounts WHERE uid = 1") == ["wrong"]
     assert taken[0] <= 9 * 20
+
+
+@pytest.mark.parametrize(
+    "options", [[], ["--where=name!=b1"], ["--where=name != b1"]], ids=["all-rows", "condition", "spaces"]
+)
+def test_period_compares_its_tenants_without_keeping_their_locks(repairs, monkeypatch, options):
+    shop = repairs.start(f"{PLANS}; {for_tenants(TENANT, 10)}")
+    backup, locks, write = dump(shop), [], Difference.write
+    shop.run(for_tenants(RENAME, 10))
+
+    def counting(difference, *arguments):
+        write(difference, *arguments)
+        locks.append(difference.session.execute(OWN_LOCKS).fetchone()[0])
+
+    monkeypatch.setattr(Difference, "write", counting)
+    for pattern in ("t1.*", "t*.*"):
+        repairs.repair(f"--from={backup.id}", "--until=now", f"--table={pattern}", *options)
+    assert shop.run("SELECT name FROM t9.accounts ORDER BY uid") == ["a9", "b9", "c9"]
+    assert max(locks) <= locks[0] + 3 * 10
+
+
+def test_preview_compares_only_the_groups_of_one_table(shop, monkeypatch):
+    shop.run(f"{PLANS}; {for_tenants(TENANT, 10)}")
+    changes = shop.mistake(for_tenants(f"{RENAME}; DELETE FROM t{{0}}.accounts WHERE uid = 2", 10))
+    compared = []
+    monkeypatch.setattr(cautions, "tree_among", compared.append)
+    assert len(shop.preview(changes).groups) == 20
+    assert len(compared) == 20
+
+
+def test_period_is_refused_if_its_linked_tables_cannot_fit_the_lock_table(repairs, monkeypatch):
+    shop = repairs.start(f"{PLANS}; {for_tenants(TENANT, 10)}")
+    options = [f"--from={dump(shop).id}", "--until=now", "--table=*.*", "--where=plans.uid=1"]
+    monkeypatch.setattr(lock_table, "lock_capacity", lambda *_: 300)
+    monkeypatch.setattr(Difference, "pair", lambda *_: pytest.fail("It has begun to take the locks."))
+    assert "A repair of 11 tables needs about" in repairs.attempt(*options).error

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import ceil
+from typing import NamedTuple
 
 from jobs.repair.engine.staging.staged import Staged
 from jobs.repair.engine.tables.errors import MORE_LOCKS
@@ -23,6 +24,7 @@ from pgbr.util.text import pluralize
 POOL_LOCKS = 10  # for the four temporary tables that each pool has
 TABLE_LOCKS = 10  # for a live table's sequence, its two undo tables, and the two that an Undo reads
 LOGGING_LOCKS = 14  # SET LOGGED creates and drops a copy of both undo tables.
+COMPARING_LOCKS = 36  # for the temporary tables in which a period compares one table
 # The relations that a repair will lock, together with those that any session has locked.
 USE = f"""
 WITH repaired AS (SELECT member FROM {MEMBERS}), tables AS (
@@ -34,20 +36,43 @@ SELECT count(*), {LOCK_BUDGET}, current_setting('max_locks_per_transaction')::in
 """
 
 
+class _Room(NamedTuple):
+    """`used` includes the locks on the repaired tables. `setting` is max_locks_per_transaction."""
+
+    used: int
+    budget: int
+    setting: int
+    capacity: int
+
+    @classmethod
+    def around(cls, session: Session, oids: Sequence[int]) -> _Room:
+        ((used, budget, setting),) = session.execute(USE, [list(oids)])
+        return cls(used, budget, setting, lock_capacity(budget, session.info.server_version // 10_000))
+
+    def require(self, further: int, tables: int) -> None:
+        needed = self.used + further
+        if needed > self.capacity:
+            advice = MORE_LOCKS.format(f"to {ceil(self.setting * needed / self.budget)} or more")
+            raise JobFailed(
+                f"A repair of {pluralize(tables, 'table')} needs about {needed:,} locks, and the server has "
+                f"room for {self.capacity:,}. {advice}"
+            )
+
+
 def require_room(session: Session, tables: Sequence[Staged]) -> None:
     """Raise `JobFailed` unless the rest of the repair, and its Undo, fit into the lock table."""
-    ((needed, budget, setting),) = session.execute(USE, [[staged.live.table.oid for staged in tables]])
-    needed += POOL_LOCKS * len({staged.plan.pool for staged in tables if not staged.plan.pool.created})
+    room = _Room.around(session, [staged.live.table.oid for staged in tables])
+    needed = POOL_LOCKS * len({staged.plan.pool for staged in tables if not staged.plan.pool.created})
     needed += TABLE_LOCKS * len(tables)
-    capacity = lock_capacity(budget, session.info.server_version // 10_000)
     logging = LOGGING_LOCKS * len(tables)
-    if needed + logging > capacity and _makes_tables_logged(session):
+    if room.used + needed + logging > room.capacity and _makes_tables_logged(session):
         needed += logging
-    if needed > capacity:
-        raise JobFailed(
-            f"A repair of {pluralize(len(tables), 'table')} needs about {needed:,} locks, and the server has "
-            f"room for {capacity:,}. {MORE_LOCKS.format(f'to {ceil(setting * needed / budget)} or more')}"
-        )
+    room.require(needed, len(tables))
+
+
+def require_room_to_compare(session: Session, oids: Sequence[int]) -> None:
+    """Raise `JobFailed` unless a period can hold both states of these tables at the same time."""
+    _Room.around(session, oids).require(COMPARING_LOCKS * len(oids), len(oids))
 
 
 def _makes_tables_logged(session: Session) -> bool:

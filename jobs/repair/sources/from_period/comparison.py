@@ -1,46 +1,40 @@
-"""Pair the rows that differ between two states, and write the selected ones as `Changes`."""
+"""Compare two states of the selected tables, and write the selected differences as `Changes`.
+
+Each table needs several temporary ones, which take slots in the server's lock table until they are rolled
+back. So only tables that a condition links are in the target at the same time.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 
-from jobs.repair.engine.keys import reissued_keys
-from jobs.repair.engine.keys.reused_keys import can_be_reused, doubts
 from jobs.repair.engine.model.changes import Changes, rows_file
 from jobs.repair.engine.model.report import KINDS
-from jobs.repair.engine.planning.likeness import MAX_ROWS
-from jobs.repair.engine.staging.staged import has_rows
+from jobs.repair.engine.staging import lock_table
 from jobs.repair.engine.tables import live_table
-from jobs.repair.engine.tables.catalog import as_text, qualified, same_text
 from jobs.repair.engine.tables.errors import without_values
-from jobs.repair.engine.tables.key_columns import numbered_key
 from jobs.repair.keys.key_history import KeyHistory
-from jobs.repair.keys.verdict import judge, lost_most_rows
+from jobs.repair.keys.verdict import judge
 from jobs.repair.selections.compared_table import ComparedTable
-from jobs.repair.selections.narrowing import filtering_parents
+from jobs.repair.selections.narrowing import filtering_links, filtering_parents
 from jobs.repair.selections.row_filter import RowFilter
-from jobs.repair.selections.staged_rows import StagedRows, temporary_name
+from jobs.repair.selections.staged_rows import StagedRows
 from jobs.repair.sources.from_backup.referring import add_referring
+from jobs.repair.sources.from_period.difference import Difference
 from jobs.repair.sources.from_period.plan import PeriodPlan
 from jobs.repair.sources.from_period.states import DumpedState, StateLoader
-from jobs.repair.sources.rekeyed_rows import RekeyedRows, has_editable_key
-from jobs.risks.found import FoundRisk
+from jobs.repair.sources.rekeyed_rows import has_editable_key
 from jobs.runtime.control import JobControl
 from jobs.target.tables import sequences
 from jobs.target.tables.transaction import Transaction
 from pgbr.postgres.client.connection.session import Session
-from pgbr.util.text import first_of, join_names, pluralize, quote_identifier
-
-# ruff: noqa: S608  names are quoted, and no statement contains a value
-
-UNPAIRED = 2**60  # The numbers of the later state's rows start here, unless they have an earlier form.
+from pgbr.util.groups import linked_groups
+from pgbr.util.text import first_of
 
 MAX_TABLE_WARNINGS = 3
-HAS_UNLOGGED_ROWS = """SELECT FROM pg_class WHERE relpersistence = 'u'
-AND COALESCE(pg_partition_root(oid), oid) = %s::oid"""
 
 
 def compare_period(
@@ -53,247 +47,156 @@ def compare_period(
 ) -> Changes:
     """Write the files of rows into the new directory `folder`. The caller saves them, and rolls back."""
     session, repair = transaction.session, plan.repair
-    kinds = repair.selection.kinds
     session.execute("SET LOCAL jit = off")
     folder.mkdir()
-    # An invalid condition is reported before the slow part.
-    where = RowFilter(session, repair.tables, repair.narrowings, "--where")
-    where_new = RowFilter(session, repair.tables, repair.new_narrowings, "--where-new")
-    positions = repair.sequences(session)
-    later_positions = (
-        plan.later.sequences() if plan.later else sequences.current_positions(session, positions)
-    )
-
-    loader = StateLoader(transaction, repair.tables, *states, folder, control)
-    parents = filtering_parents([*repair.narrowings, *repair.new_narrowings])
-    tables, warnings = [table.changes for table in repair.tables], list(repair.warnings)
     changes = Changes(
-        folder, tables, live_table.encoding(session), positions, warnings, source=repair.dump.identifiers
+        folder,
+        [table.changes for table in repair.tables],
+        live_table.encoding(session),
+        repair.sequences(session),
+        list(repair.warnings),
+        source=repair.dump.identifiers,
     )
-    where.explain_times(changes.notes, warnings)
-    where_new.explain_times(changes.notes, warnings)
-    old, new = StagedRows(session, repair.tables), StagedRows(session, repair.tables)
-    differences = [_Difference(session, table, old.name(table), new.name(table)) for table in repair.tables]
-    for difference in differences:
-        table, oid = difference.table, difference.table.live.table.oid
-        with without_values(f"Comparing {table.live.name}"):
-            needs_originals = "inserted" in kinds and not table.live.key
-            equal = loader.load(table, plan.later_parts[oid], whole=oid in parents or needs_originals)
-            difference.pair(loader.old.name(table), loader.new.name(table))
-            difference.check_unlogged(equal, changes)
-            facts = history.facts_with_source(
-                session, table.live, changes, old.typed(table), table.parts, later_positions
-            )
-            verdict = judge(replace(facts, restores_columns=repair.restores_columns))
-            difference.check_keys(equal, kinds, changes, was_reset=verdict.is_reset)
-            if verdict.doubt and set(kinds) == {"deleted"}:
-                difference.split_reused_keys(verdict.doubt.after)
-    old.require_unique()
-    new.require_unique()
-
-    if not repair.selection.exact_values:
-        warnings += where.check_values(old, new) + where_new.check_values(old, new)
-    by_old, inserted, by_value = where.apply(old), where.apply(new), where_new.apply(new)
-    other_kinds: list[str] = []
-    for index, difference in enumerate(differences):
-        table = difference.table
-        reverted = plan.reverted[table.live.table.oid]
-        with without_values(f"Comparing {table.live.name}"):
-            all_changes = difference.count()
-            difference.narrow(by_old.name(table), inserted.name(table), reverted)
-            if set(kinds) == {"updated"} and has_editable_key(table.live):
-                changes.risks.extend(difference.rekeyed_risks(restores_columns=repair.restores_columns))
-            if repair.new_narrowings:
-                difference.keep_rows_in(by_value.name(table))
-            other_kinds += difference.keep_kinds(kinds)
-            selected = difference.count()
-            left_kinds = {kind for kind in KINDS if selected[kind] < all_changes[kind]}
-            if selected["updated"] and repair.selection.columns:
-                left_kinds.add("updated")
-            changes.left_kinds[table.live.name] = sorted(left_kinds)
-            if selected["deleted"]:
-                add_referring(
-                    session, table.live, repair, changes, needs_keys=False, has_updates="updated" in kinds
-                )
-                skipped = live_table.delete_rows_without_partition(session, table.live, difference.old)
-                changes.risks.extend(live_table.partition_risks(table.live, skipped))
-                difference.write_remaining_inserts(rows_file(folder, index, "staying"))
-            if repair.narrowings and table.changes.key in changes.emptied:
-                difference.write_displaced_rows(rows_file(folder, index, "displaced"))
-            if "inserted" in kinds and not table.live.key:
-                difference.write_doubled_rows(rows_file(folder, index, "doubled"))
-            difference.write(folder, index, reverted)
-    warnings += first_of(other_kinds, MAX_TABLE_WARNINGS, "Further tables with such rows: {}.")
-    warnings += loader.warnings
+    loader = StateLoader(transaction, repair.tables, *states, folder, control)
+    _Run(session, plan, loader, changes, history).compare()
     return changes
 
 
 @dataclass
-class _Difference:
-    """One table's rows in the temporary tables `old` and `new`, where two forms of a row share a `pgbr_n`.
-
-    The table `kinds` has each number with what happened to its row.
-    """
+class _Run:
+    """The comparison of all tables."""
 
     session: Session
-    table: ComparedTable
-    old: str
-    new: str
+    plan: PeriodPlan
+    loader: StateLoader
+    changes: Changes
+    history: KeyHistory
 
     def __post_init__(self) -> None:
-        self.live, self.kinds = self.table.live, temporary_name()
-
-    def pair(self, earlier: str, later: str) -> None:
-        """Fill the three tables from two that have no numbers. Without a key, only equal rows are paired."""
-        names = list(self.table.types)
-        copy = f"row_number() OVER (PARTITION BY {as_text('r', names)})" if not self.live.key else "1"
-        is_pair = self.live.same_key("o", "n")
-        if not self.live.key:
-            is_pair = f"{same_text('o', 'n', names)} AND o.pgbr_copy = n.pgbr_copy"
-        self._run(f"""
-            CREATE TEMPORARY TABLE {self.old} AS
-            SELECT row_number() OVER () AS pgbr_n, {copy} AS pgbr_copy, * FROM {earlier} r;
-            ANALYZE {self.old};
-            CREATE TEMPORARY TABLE {self.new} AS
-            SELECT COALESCE(o.pgbr_n, {UNPAIRED} + row_number() OVER ()) AS pgbr_n, n.*
-            FROM (SELECT {copy} AS pgbr_copy, * FROM {later} r) n LEFT JOIN {self.old} o ON {is_pair};
-            ANALYZE {self.new};
-            CREATE TEMPORARY TABLE {self.kinds} AS SELECT pgbr_n, CASE
-                WHEN n.pgbr_n IS NULL THEN 'deleted' WHEN o.pgbr_n IS NULL THEN 'inserted'
-                WHEN {same_text("o", "n", names)} THEN 'same' ELSE 'updated' END AS kind
-            FROM {self.old} o FULL JOIN {self.new} n USING (pgbr_n);
-            ANALYZE {self.kinds};
-            DROP TABLE {earlier}, {later}""")
-
-    def check_unlogged(self, equal: int, changes: Changes) -> None:
-        """Report an unlogged table. If the earlier state has no rows at all, it has probably lost them."""
-        if not self.session.execute(HAS_UNLOGGED_ROWS, [self.live.table.oid]).rowcount:
-            return
-        message = (
-            f"{self.live.name} is unlogged, so it is empty in a clone that was recovered from WAL. Its rows "
-            "can come back only from a backup of the database itself."
-        )
-        if equal or has_rows(self.session, self.old):
-            changes.unchecked.append(message)
+        session = self.session
+        self.repair = repair = self.plan.repair
+        self.kinds = repair.selection.kinds
+        # An invalid condition is reported before the slow part.
+        self.where = RowFilter(session, repair.tables, repair.narrowings, "--where")
+        self.where_new = RowFilter(session, repair.tables, repair.new_narrowings, "--where-new")
+        self.unchecked = [] if repair.selection.exact_values else [self.where, self.where_new]
+        # The check of all tables can decide what "COLUMN = VALUE" selects.
+        self.checks_first = any(conditions.check.may_trim() for conditions in self.unchecked)
+        self.narrowings = [*repair.narrowings, *repair.new_narrowings]
+        self.parents = filtering_parents(self.narrowings)
+        self.indexes = {table.live.table.oid: index for index, table in enumerate(repair.tables)}
+        self.other_kinds: list[str] = []
+        if self.plan.later:
+            self.later_positions = self.plan.later.sequences()
         else:
-            changes.risks.append(FoundRisk("unlogged-changes", message, [self.live.name]))
+            self.later_positions = sequences.current_positions(session, self.changes.sequences)
 
-    def check_keys(self, equal: int, kinds: Collection[str], changes: Changes, *, was_reset: bool) -> None:
-        """Record whether new rows may take old keys, now or later. `equal` rows were not loaded."""
-        counts = self.count()
-        unchanged = equal + counts["same"]
-        if not can_be_reused(self.live):
-            return
-        if not (was_reset or lost_most_rows(counts["deleted"], unchanged, counts["updated"])):
-            if counts["updated"] > unchanged:
-                pairs = f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
-                changes.unchecked.extend(doubts(self.session, self.live, pairs, list(self.table.types)))
-            return
-        replaces_rows = {"deleted", "inserted"}.issubset(kinds)
-        if replaces_rows or "updated" not in kinds:
-            self._split_updates()
-        # After a mere DELETE, the remaining rows have their old children, which must not count as new.
-        # If not one row has remained as it was, the table was most likely emptied.
-        if was_reset or not replaces_rows or not unchanged:
-            changes.emptied.append(self.table.changes.key)
+    def compare(self) -> None:
+        warnings = self.changes.warnings
+        for conditions in (self.where, self.where_new):
+            conditions.explain_times(self.changes.notes, warnings)
+        groups = linked_groups(self.indexes, filtering_links(self.narrowings))
+        lock_table.require_room_to_compare(self.session, max(groups, key=len, default=[]))
+        if len(groups) > 1 and self.checks_first:
+            self._check_values_first()
+        for oids in groups:
+            with self.session.transaction(force_rollback=True):
+                self._compare_together([self.repair.tables[self.indexes[oid]] for oid in oids])
+        self._check_values()
+        warnings += first_of(self.other_kinds, MAX_TABLE_WARNINGS, "Further tables with such rows: {}.")
+        warnings += dict.fromkeys(self.loader.warnings)
 
-    def split_reused_keys(self, after: int) -> None:
-        """Count an old row as deleted if another has its key, so that it is reported as a conflict."""
-        key = numbered_key(self.session, self.live)
-        assert key is not None  # noqa: S101  # Only such a key is issued.
-        groups = reissued_keys.identifying_columns(
-            self.session, self.live, key, self.old, list(self.table.types)
+    def _compare_together(self, tables: list[ComparedTable]) -> None:
+        session = self.session
+        old, new = StagedRows(session, tables), StagedRows(session, tables)
+        differences = [Difference(session, table, old.name(table), new.name(table)) for table in tables]
+        for difference in differences:
+            with without_values(f"Comparing {difference.live.name}"):
+                self._pair(difference, old)
+        old.require_unique()
+        new.require_unique()
+        for table in tables:
+            self._note_values(table, old, new)
+        if self.checks_first:
+            self._check_values()
+        by_old, inserted = self.where.apply(old), self.where.apply(new)
+        by_value = self.where_new.apply(new)
+        for difference in differences:
+            table = difference.table
+            with without_values(f"Comparing {table.live.name}"):
+                selected = self._select(difference, by_old, inserted, by_value)
+                self._write(difference, has_deleted=bool(selected["deleted"]))
+
+    def _check_values_first(self) -> None:
+        for table in self.repair.tables:
+            if any(conditions.check.reads(table) for conditions in self.unchecked):
+                with (
+                    without_values(f"Comparing {table.live.name}"),
+                    self.session.transaction(force_rollback=True),
+                ):
+                    self._load_rows(table)
+                    self._note_values(table, self.loader.old, self.loader.new)
+        self._check_values()
+
+    def _note_values(self, table: ComparedTable, *states: StagedRows) -> None:
+        for conditions, rows in product(self.unchecked, states):
+            conditions.check.note(table, rows)
+
+    def _check_values(self) -> None:
+        for conditions in self.unchecked:
+            self.changes.warnings.extend(conditions.check_values())
+        self.unchecked = []
+
+    def _load_rows(self, table: ComparedTable) -> int:
+        """Load both states of a table, and return how many equal rows were left out."""
+        oid = table.live.table.oid
+        whole = oid in self.parents or ("inserted" in self.kinds and not table.live.key)
+        return self.loader.load(table, self.plan.later_parts[oid], whole=whole)
+
+    def _pair(self, difference: Difference, old: StagedRows) -> None:
+        """Pair a table's rows, and separate those that only share a key."""
+        table, loader = difference.table, self.loader
+        equal = self._load_rows(table)
+        difference.pair(loader.old.name(table), loader.new.name(table))
+        difference.check_unlogged(equal, self.changes)
+        facts = self.history.facts_with_source(
+            self.session, table.live, self.changes, old.typed(table), table.parts, self.later_positions
         )
-        old, new = (reissued_keys.digests(self.live, groups, alias) for alias in ("o", "n"))
-        self._split_updates(f"{key.number('o')} > {after} AND NOT {old} && {new}")
+        verdict = judge(replace(facts, restores_columns=self.repair.restores_columns))
+        difference.check_keys(equal, self.kinds, self.changes, was_reset=verdict.is_reset)
+        if verdict.doubt and set(self.kinds) == {"deleted"}:
+            difference.split_reused_keys(verdict.doubt.after)
 
-    def _split_updates(self, condition: str = "true") -> None:
-        """Turn each update from o to n that meets the condition into a delete and an insert."""
-        updated = f"SELECT pgbr_n FROM {self.kinds} WHERE kind = 'split'"
-        self._run(f"""
-            UPDATE {self.kinds} k SET kind = 'split' FROM {self.old} o JOIN {self.new} n USING (pgbr_n)
-            WHERE o.pgbr_n = k.pgbr_n AND k.kind = 'updated' AND {condition};
-            ANALYZE {self.kinds};
-            UPDATE {self.new} SET pgbr_n = pgbr_n + {2 * UNPAIRED} WHERE pgbr_n IN ({updated});
-            INSERT INTO {self.kinds} SELECT pgbr_n + {2 * UNPAIRED}, 'inserted' FROM ({updated}) AS updated;
-            UPDATE {self.kinds} SET kind = 'deleted' WHERE kind = 'split'""")
+    def _select(
+        self, difference: Difference, by_old: StagedRows, inserted: StagedRows, by_value: StagedRows
+    ) -> Counter[str]:
+        """Keep the changes that the conditions and the kinds select, and return their number by kind."""
+        table, repair = difference.table, self.repair
+        all_changes = difference.count()
+        difference.narrow(by_old.name(table), inserted.name(table), self.plan.reverted[table.live.table.oid])
+        if set(self.kinds) == {"updated"} and has_editable_key(table.live):
+            self.changes.risks.extend(difference.rekeyed_risks(restores_columns=repair.restores_columns))
+        if repair.new_narrowings:
+            difference.keep_rows_in(by_value.name(table))
+        self.other_kinds += difference.keep_kinds(self.kinds)
+        selected = difference.count()
+        left_kinds = {kind for kind in KINDS if selected[kind] < all_changes[kind]}
+        if selected["updated"] and repair.selection.columns:
+            left_kinds.add("updated")
+        self.changes.left_kinds[table.live.name] = sorted(left_kinds)
+        return selected
 
-    def narrow(self, by_old: str, inserted: str, reverted: list[str]) -> None:
-        """Keep the changes that `--where` selects, and of updates those that changed one of `reverted`.
-
-        The table `by_old` has the selected old rows, and `inserted` the new ones, which have no old form.
-        """
-        self.keep_rows_in(by_old, "kind <> 'inserted'")
-        self.keep_rows_in(inserted, "kind = 'inserted'")
-        self._run(f"""
-            DELETE FROM {self.kinds} k USING {self.old} o JOIN {self.new} n USING (pgbr_n)
-            WHERE o.pgbr_n = k.pgbr_n AND {same_text("o", "n", reverted)}""")
-
-    def keep_rows_in(self, rows: str, among: str = "true") -> None:
-        """Drop the changes that meet the condition `among` and have no row in the table `rows`."""
-        is_listed = f"EXISTS (SELECT FROM {rows} r WHERE r.pgbr_n = k.pgbr_n)"
-        self._run(f"DELETE FROM {self.kinds} k WHERE {among} AND NOT {is_listed}")
-
-    def keep_kinds(self, kinds: Collection[str]) -> list[str]:
-        """Keep the changes of these kinds, and return warnings."""
-        counts, warnings = self.count(), []
-        if others := [kind for kind in sorted(counts) if kind not in kinds]:
-            rows = join_names([pluralize(counts[kind], f"{kind} row") for kind in others])
-            warnings.append(f"The period also has {rows} in {self.live.name}, which only `--only` selects.")
-            if not self.live.key:
-                warnings[-1] += " Without a key, an updated row counts as deleted and inserted."
-            self.session.execute(f"DELETE FROM {self.kinds} WHERE kind = ANY (%s)", [others])
-        return warnings
-
-    def rekeyed_risks(self, *, restores_columns: bool) -> Iterator[FoundRisk]:
-        rekeyed = RekeyedRows(self.session, self.table, restores_columns=restores_columns)
-        rekeyed.add_missing(
-            f"(SELECT * FROM {self.old} JOIN {self.kinds} USING (pgbr_n) WHERE kind = 'deleted')"
-        )
-        return rekeyed.risks(f"(SELECT * FROM {self.new} WHERE pgbr_n >= {UNPAIRED})")
-
-    def write_remaining_inserts(self, path: Path) -> None:
-        """Write the inserted rows that are not selected."""
-        names = [column.name for column in self.table.changes.columns]
-        query = f"""SELECT pgbr_n, {", ".join(qualified("n", names))} FROM {self.new} n
-            WHERE pgbr_n >= {UNPAIRED} AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = n.pgbr_n)
-            LIMIT {MAX_ROWS}"""
-        live_table.write_changes(self.session, query, path)
-
-    def write_doubled_rows(self, path: Path) -> None:
-        """Write the numbers of the inserted rows that are identical to an old one."""
-        text = as_text("r", list(self.table.types))
-        query = f"""SELECT pgbr_n FROM {self.new} r
-            WHERE pgbr_n >= {UNPAIRED} AND {text} IN (SELECT {text} FROM {self.old} r)"""
-        live_table.write_changes(self.session, query, path)
-
-    def write_displaced_rows(self, path: Path) -> None:
-        """Write the old rows that are gone or changed, but not selected."""
-        names = [column.name for column in self.table.changes.columns]
-        query = f"""SELECT 0, {", ".join(qualified("o", names))}
-            FROM {self.old} o LEFT JOIN {self.new} n USING (pgbr_n) WHERE NOT {same_text("o", "n", names)}
-            AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = o.pgbr_n)"""
-        live_table.write_changes(self.session, query, path)
-
-    def write(self, folder: Path, index: int, reverted: list[str]) -> None:
-        """Write both files. In an update, the columns that are not `reverted` do not differ."""
-        names = [column.name for column in self.table.changes.columns]
-        old_values = []
-        for name in names:
-            column = quote_identifier(name)
-            later = f"CASE k.kind WHEN 'updated' THEN n.{column} ELSE o.{column} END"
-            old_values.append(f"o.{column}" if name in reverted else later)
-        old = f"""SELECT pgbr_n, {", ".join(old_values)}
-            FROM {self.kinds} k JOIN {self.old} o USING (pgbr_n) LEFT JOIN {self.new} n USING (pgbr_n)"""
-        # An update whose old form has no partition any longer must not look like an insert.
-        new = f"""SELECT pgbr_n, {", ".join(qualified("n", names))}
-            FROM {self.kinds} k JOIN {self.new} n USING (pgbr_n) LEFT JOIN {self.old} o USING (pgbr_n)
-            WHERE k.kind = 'inserted' OR o.pgbr_n IS NOT NULL"""
-        live_table.write_changes(self.session, old, rows_file(folder, index, "old"))
-        live_table.write_changes(self.session, new, rows_file(folder, index, "new"))
-
-    def count(self) -> Counter[str]:
-        return Counter(dict(self.session.execute(f"SELECT kind, count(*) FROM {self.kinds} GROUP BY kind")))
-
-    def _run(self, statements: str) -> None:
-        self.session.execute(statements.encode())
+    def _write(self, difference: Difference, *, has_deleted: bool) -> None:
+        live, changes = difference.live, self.changes
+        folder, index = changes.folder, self.indexes[live.table.oid]
+        if has_deleted:
+            has_updates = "updated" in self.kinds
+            add_referring(self.session, live, self.repair, changes, needs_keys=False, has_updates=has_updates)
+            skipped = live_table.delete_rows_without_partition(self.session, live, difference.old)
+            changes.risks.extend(live_table.partition_risks(live, skipped))
+            difference.write_remaining_inserts(rows_file(folder, index, "staying"))
+        if self.repair.narrowings and difference.table.changes.key in changes.emptied:
+            difference.write_displaced_rows(rows_file(folder, index, "displaced"))
+        if "inserted" in self.kinds and not live.key:
+            difference.write_doubled_rows(rows_file(folder, index, "doubled"))
+        difference.write(folder, index, self.plan.reverted[live.table.oid])
