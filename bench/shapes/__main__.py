@@ -67,6 +67,8 @@ class Runner:
         costs: dict[str, Cost] = {}
         for feature in features:
             if feature not in self.fixed:
+                # A feature's first use also imports modules and compiles templates, unlike the compared ones.
+                self.measure(ALMOST_EMPTY, ALMOST_EMPTY.small, [feature])
                 self.fixed[feature] = self.measure(ALMOST_EMPTY, ALMOST_EMPTY.small, [feature])
             costs |= self.fixed[feature]
         return costs
