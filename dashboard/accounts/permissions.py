@@ -96,7 +96,7 @@ URL_RULES: dict[str, AccessRule] = {
     "dismiss-checklist": ANYBODY,
     # Databases
     **_model_rules("jobs_database", VIEW, *READ_VIEWS, "overview", "backups", "schedules"),
-    **_model_rules("jobs_database", VIEW, "dismiss-lock-note"),
+    **_model_rules("jobs_database", ANYBODY, "dismiss-lock-note"),
     **_model_rules("jobs_database", OPERATE, "backup", "backup_many", "back-up-at-once", "restore", "test"),
     **_model_rules("jobs_database", ADMINISTER, "add", "delete", "discover", "wipe"),
     # Backups
@@ -202,7 +202,9 @@ URL_RULES: dict[str, AccessRule] = {
 }
 
 # Exceptions to the rule in `is_personal`.
-TEAM_VIEWS = frozenset({"tokens", "revoke-token", "dismiss-checklist"})
+TEAM_VIEWS = frozenset(
+    {"tokens", "revoke-token", "dismiss-checklist", "admin:jobs_database_dismiss-lock-note"}
+)
 PERSONAL_VIEWS = frozenset({"wipe-my-data", "teams"})
 
 # Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.

@@ -14,6 +14,7 @@ from django.utils import timezone
 from dashboard.health.current import find_problems
 from dashboard.health.problems import Scope
 from dashboard.monitoring.metrics import render_metrics
+from jobs.access.roles import Role, set_role
 from jobs.access.secrets import encrypt
 from jobs.catalog.storages import store_for
 from jobs.metadata.connections import close_shared_connection
@@ -281,8 +282,10 @@ def test_the_page_the_report_and_the_metrics_show_the_lock(bucket, database, use
     assert "governance until" in output.getvalue()
 
 
-def test_the_note_about_no_locked_copy_can_be_dismissed(database, user, tmp_path):
+@pytest.mark.parametrize("role", [Role.ADMIN, Role.VIEWER])
+def test_the_note_about_no_locked_copy_can_be_dismissed(database, user, tmp_path, role):
     back_up(database, stored.folder_storage(tmp_path))
+    set_role(user, role)
     pages, url = browser(user), reverse("admin:jobs_database_overview", args=[database.pk])
     assert "No locked copy" in pages.get(url).text
     pages.post(reverse("admin:jobs_database_dismiss-lock-note", args=[database.pk]))
