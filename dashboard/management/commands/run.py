@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+import os
 import signal
 import sys
 from argparse import ArgumentParser, ArgumentTypeError
@@ -17,6 +18,7 @@ from django.db.migrations.executor import MigrationExecutor
 
 from dashboard.management.base import PgbrCommand, Refused
 from dashboard.management.launcher import exec_launcher, listen_address
+from pgbr import env
 from pgbr.embedded import server
 from pgbr.logs import notice
 from pgbr.postgres.servers.free_port import port_is_free
@@ -66,7 +68,10 @@ class Command(PgbrCommand):
                 server.stop(home)
             raise
         notice("Starting the dashboard and a worker.", logging.INFO)
-        exec_launcher(settings.BASE_URL, f"{host}:{port}", home, stop_database=stop_database)
+        base_url = settings.BASE_URL
+        if bind and not env.text("BASE_URL"):  # The default would give links to another port.
+            base_url = os.environ["BASE_URL"] = f"http://127.0.0.1:{port}"
+        exec_launcher(base_url, f"{host}:{port}", home, stop_database=stop_database)
 
 
 def _announce_migrations() -> None:

@@ -26,14 +26,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 class Running:
-    def __init__(self, log: Path) -> None:
-        self.url = f"http://127.0.0.1:{free_port()}"
+    def __init__(self, log: Path, *, with_bind: bool = False) -> None:
+        address = f"127.0.0.1:{free_port()}"
+        self.url = f"http://{address}"
         self._log = log
         with log.open("wb") as file:
             self.process = subprocess.Popen(
-                [sys.executable, "manage.py", "run"],
+                [sys.executable, "manage.py", "run", *([f"--bind={address}"] if with_bind else [])],
                 cwd=CHECKOUT,
-                env=process_environment(BASE_URL=self.url),
+                env=process_environment(BASE_URL="" if with_bind else self.url),
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,
@@ -56,8 +57,8 @@ class Running:
 
 
 @pytest.fixture
-def running(transactional_db: None, tmp_path: Path) -> Iterator[Running]:
-    started = Running(tmp_path / "run.log")
+def running(transactional_db: None, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Running]:
+    started = Running(tmp_path / "run.log", with_bind=getattr(request, "param", False))
     yield started
     if started.process.poll() is None:
         started.process.terminate()
@@ -92,6 +93,13 @@ def test_run_command_serves_pages_prints_a_login_link_and_leaves_no_process_on_s
 
     assert running.process.wait(60) == 0
     until(lambda: all_gone(pids), "all processes are gone")
+
+
+@pytest.mark.parametrize("running", [True], indirect=True, ids=["bind"])
+def test_links_follow_the_bound_port_without_a_base_url(running: Running) -> None:
+    running.until_ready()
+    assert f"Dashboard: {running.url}" in running.said()
+    assert f"{running.url}/login/" in running.said()
 
 
 def test_run_command_stops_the_worker_and_exits_1_when_the_web_server_dies(running: Running) -> None:
