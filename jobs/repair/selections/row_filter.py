@@ -8,14 +8,16 @@ from collections.abc import Mapping, Sequence
 
 import psycopg
 
+from jobs.repair.engine.staging.fit import value_refusal
 from jobs.repair.engine.tables.errors import without_values
 from jobs.repair.selections.compared_table import ComparedTable
 from jobs.repair.selections.narrowing import Narrowing
 from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.staged_rows import StagedRows, temporary_name
-from jobs.repair.selections.typed_values import ValueCheck
+from jobs.repair.selections.typed_values import EQUALITIES, ValueCheck
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import Session
+from pgbr.util.groups import group_by
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and values are sent with COPY
@@ -35,6 +37,7 @@ class RowFilter:
     ) -> None:
         self._session, self._narrowings, self._flag = session, narrowings, flag
         self._tables = {table.live.table.oid: table for table in tables}
+        self._first_types = {oid: dict(table.types) for oid, table in self._tables.items()}
         self.check = ValueCheck(session, tables, narrowings, flag)
         self._values = self._store_all()
 
@@ -87,6 +90,7 @@ class RowFilter:
             if narrowing.table.oid not in parents:
                 continue
             table = self._tables[narrowing.table.oid]
+            self._compare_unreadable_as_text(narrowing)
             selections = self.selections(narrowing, rows, parents)
             is_kept = " AND ".join(f"ctid IN ({selection})" for selection in selections)
             query = f"SELECT * FROM {rows.name(table)} WHERE {is_kept}"
@@ -108,6 +112,20 @@ class RowFilter:
             selections.append(" UNION ALL ".join(joins))
         return selections
 
+    def _compare_unreadable_as_text(self, narrowing: Narrowing) -> None:
+        """Store the values again for columns that became text because their type refused an old value."""
+        oid = narrowing.table.oid
+        table = self._tables[oid]
+        for column, conditions in narrowing.conditions.items():
+            first = self._first_types[oid][column]
+            if table.types[column] == first:
+                continue
+            for operator, given in group_by(conditions, lambda one: one.operator).items():
+                if operator not in (*EQUALITIES, IS_NULL, IS_NOT_NULL):  # Text has another order.
+                    raise JobFailed(value_refusal(table.live, first))
+                trimmed = [one.trimmed() for one in given]
+                self._values[oid][column][operator] = self._store(table, column, operator, trimmed)
+
     def _store_all(self) -> dict[int, dict[str, dict[str, str]]]:
         """Return the temporary table with the values for each OID, column and operator."""
         stored: dict[int, dict[str, dict[str, str]]] = defaultdict(dict)
@@ -116,11 +134,8 @@ class RowFilter:
         for narrowing in self._narrowings:
             table = self._tables[narrowing.table.oid]
             for column, conditions in narrowing.conditions.items():
-                by_operator = defaultdict(list)
-                for condition in conditions:
-                    by_operator[condition.operator].append(condition)
                 own = stored[narrowing.table.oid][column] = {}
-                for operator, given in by_operator.items():
+                for operator, given in group_by(conditions, lambda one: one.operator).items():
                     key = (table.types[column].type, tuple(given))
                     if key not in names:
                         names[key] = self._store(table, column, operator, given)

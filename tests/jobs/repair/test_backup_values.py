@@ -6,7 +6,7 @@ import pytest
 
 from tests import add_ons, exact_values, servers
 from tests.exact_values import binary_values, session_at
-from tests.jobs.repair.backups import repair, warned
+from tests.jobs.repair.backups import failure, repair, warned
 from tests.jobs.restore.tables.conftest import Live
 from tests.jobs.restore.tables.conftest import backups as backups
 from tests.jobs.restore.tables.conftest import call as call
@@ -89,3 +89,16 @@ def test_text_keeps_its_bytes_in_a_database_that_is_not_utf8(restores, call, enc
     repair(live, "--table=t", "--where=id=1", "--where=id=2")
 
     assert live.ask("SELECT ascii(word) FROM t ORDER BY id") == [0xE4, 0xF6]
+
+
+def test_period_selects_by_an_enum_of_which_a_label_was_renamed(make_live):
+    live = make_live("""CREATE TYPE state AS ENUM ('draft', 'done', 'old');
+        CREATE TABLE docs (id int PRIMARY KEY, title text, state state);
+        INSERT INTO docs VALUES (1, 'a', 'draft'), (2, 'b', 'done'), (3, 'c', 'old')""")
+    live.run("ALTER TYPE state RENAME VALUE 'old' TO 'archived'")
+    options = ["--table=docs", "--column=title", "--until=now"]
+    for condition in ("--where=state=draft", "--where=state = draft", "--where-new=state!=done"):
+        live.run("UPDATE docs SET title = '' WHERE id < 3")
+        repair(live, *options, condition)
+        assert live.ask("SELECT title FROM docs ORDER BY id") == ["a", "", "c"], condition
+    assert 'the column "state" of public.docs' in failure(live, *options, "--where=state<done").error
