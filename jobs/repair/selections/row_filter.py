@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
 import psycopg
 
@@ -16,7 +17,8 @@ from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.repair.selections.typed_values import EQUALITIES, ValueCheck
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.client.connection.session import Session
+from jobs.target.text_formats import MONETARY, set_for_session
+from pgbr.postgres.client.connection.session import Session, fetch_value
 from pgbr.util.groups import group_by
 from pgbr.util.text import quote_identifier
 
@@ -151,7 +153,11 @@ class RowFilter:
         session.execute(f"CREATE TEMPORARY TABLE {name} (value {unlimited})".encode())
         subject = f'the column "{column}" of {table.live.name}, whose type is {declared}'
         try:
-            with session.cursor() as cursor, cursor.copy(f"COPY {name} FROM STDIN") as copy:
+            with (
+                _own_money_format(session),
+                session.cursor() as cursor,
+                cursor.copy(f"COPY {name} FROM STDIN") as copy,
+            ):
                 for condition in conditions:
                     copy.write_row([condition.value if is_text else condition.trimmed().value])
             session.execute(f"SELECT ARRAY[value] {operator} ARRAY[value] FROM {name}")
@@ -160,6 +166,15 @@ class RowFilter:
         except psycopg.errors.UndefinedFunction:
             raise JobFailed(f"`{self._flag}` cannot compare {subject}. Use another column.") from None
         return name
+
+
+@contextmanager
+def _own_money_format(session: Session) -> Iterator[None]:
+    """Read money as users write it, in their server's format. A dump can have another one."""
+    previous = fetch_value(session, f"SHOW {MONETARY}")
+    session.execute(f"RESET {MONETARY}")
+    yield
+    set_for_session(session, {MONETARY: previous})
 
 
 def explain_times(

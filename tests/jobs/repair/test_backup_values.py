@@ -102,3 +102,16 @@ def test_period_selects_by_an_enum_of_which_a_label_was_renamed(make_live):
         repair(live, *options, condition)
         assert live.ask("SELECT title FROM docs ORDER BY id") == ["a", "", "c"], condition
     assert 'the column "state" of public.docs' in failure(live, *options, "--where=state<done").error
+
+
+def test_condition_reads_money_in_the_format_of_the_server(restores, call):
+    with add_ons.private_server(17, locales=[GERMAN]) as server:
+        with session_at(server.create_database("euros")) as session:
+            session.execute("""CREATE TABLE prices (id int PRIMARY KEY, name text, price money);
+                INSERT INTO prices VALUES (1, 'a', '19.99'), (2, 'a', '1999')""")
+        live = backed_up(restores, call, server, "euros")
+        live.run(f"ALTER DATABASE euros SET lc_monetary = '{GERMAN}'")
+        for options in ([], ["--until=now"], ["--until=now", "--where=name = a"]):
+            live.run("DELETE FROM prices")
+            repair(live, "--table=prices", "--where=price=19,99", *options)
+            assert live.ask("SELECT id || ':' || price::numeric FROM prices") == ["1:19.99"], options
