@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 
 from django.db import connection
 
@@ -98,13 +99,15 @@ class Web:
             return []
         return [self.process.pid, *descendants(self.process.pid)]
 
-    def ready(self) -> bool:
-        """Return whether the server responds and can reach its database."""
+    def trouble(self) -> str:
+        """Return why the server is not ready, or "" if it responds and can reach its database."""
         try:
-            url = f"http://127.0.0.1:{self.port}/api/ready"
-            return bool(urllib.request.urlopen(url, timeout=5).status == 200)
-        except OSError:
-            return False
+            urllib.request.urlopen(f"http://127.0.0.1:{self.port}/api/ready", timeout=5).close()
+        except HTTPError as error:
+            return f"{error}: {error.read().decode()}"
+        except OSError as error:
+            return repr(error)
+        return ""
 
     def close(self) -> None:
         if self.process is not None:

@@ -166,12 +166,18 @@ class Stage:
         for folder in (HOME / "embedded", *(server.itself.cluster.log for server in self.servers)):
             yield from sorted(folder.rglob("*.log"))
 
+    def keep_logs(self, folder: Path) -> None:
+        """Copy the logs, which would be deleted with the run's temporary files."""
+        folder.mkdir(parents=True)
+        for number, path in enumerate(self.logs()):
+            shutil.copy(path, folder / f"{number}-{path.name}")
+
     def _down(self) -> Iterator[str]:
         for worker in self.workers:
             if len(roles := worker.roles().values()) != ROLES:
                 yield f"{worker.name} has only {', '.join(roles)}"
-        if not self.web.ready():
-            yield "the web server does not answer"
+        if trouble := self.web.trouble():
+            yield f"the web server is not ready ({trouble})"
 
     def _places_of(self, rows: list[Database]) -> list[tuple[Server, str]]:
         return [self.at[row.name] for row in rows]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -25,7 +26,7 @@ from tests.chaos.timetable import plan
 from tests.chaos.watching import Watch
 from tests.hasty import hurry
 from tests.seeds import SEED
-from tests.workers import database_url
+from tests.workers import CHECKOUT, database_url
 
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 
@@ -44,7 +45,9 @@ def test_all_invariants_hold_after_random_user_actions_and_random_faults(
     try:
         _play(stage, chronicle)
     except BaseException:
-        print(chronicle.story(), flush=True)
+        kept = CHECKOUT / "var" / "chaos" / f"{SEED}-{int(time.time())}"
+        print(chronicle.story(), f"The logs are in {kept}.", sep="\n", flush=True)
+        stage.keep_logs(kept)
         raise
     finally:
         connection.close()  # it may have died with the server
