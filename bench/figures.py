@@ -157,8 +157,8 @@ def shapes(result: Result) -> list[str]:
     return [
         "The features that a shape can affect ran once at this size and once at a tenth of it, through "
         "commands, the API and pages. CPU time includes PostgreSQL's. The last column is the highest growth "
-        "of any step's CPU time, without its fixed cost. Linear growth is 10. On a distant server, each "
-        "round trip adds the network's delay.",
+        "of any step's CPU time, without its fixed cost. Linear growth is 10, and one slow run can multiply "
+        "the figure. On a distant server, each round trip adds the network's delay.",
         markdown(["Shape", "Costliest step", "CPU (s)", "pgbr's round trips", "Growth"], rows),
     ]
 
