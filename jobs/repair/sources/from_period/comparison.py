@@ -46,7 +46,8 @@ def compare_period(
     control: JobControl,
 ) -> Changes:
     """Write the files of rows into the new directory `folder`. The caller saves them, and rolls back."""
-    session, repair = transaction.session, plan.repair
+    session = transaction.session
+    repair = plan.repair
     session.execute("SET LOCAL jit = off")
     folder.mkdir()
     changes = Changes(
@@ -108,7 +109,8 @@ class _Run:
 
     def _compare_together(self, tables: list[ComparedTable]) -> None:
         session = self.session
-        old, new = StagedRows(session, tables), StagedRows(session, tables)
+        old = StagedRows(session, tables)
+        new = StagedRows(session, tables)
         differences = [Difference(session, table, old.name(table), new.name(table)) for table in tables]
         for difference in differences:
             with without_values(f"Comparing {difference.live.name}"):
@@ -119,7 +121,8 @@ class _Run:
             self._note_values(table, old, new)
         if self.checks_first:
             self._check_values()
-        by_old, inserted = self.where.apply(old), self.where.apply(new)
+        by_old = self.where.apply(old)
+        inserted = self.where.apply(new)
         by_value = self.where_new.apply(new)
         for difference in differences:
             table = difference.table
@@ -155,9 +158,9 @@ class _Run:
 
     def _pair(self, difference: Difference, old: StagedRows) -> None:
         """Pair a table's rows, and separate those that only share a key."""
-        table, loader = difference.table, self.loader
+        table = difference.table
         equal = self._load_rows(table)
-        difference.pair(loader.old.name(table), loader.new.name(table))
+        difference.pair(self.loader.old.name(table), self.loader.new.name(table))
         difference.check_unlogged(equal, self.changes)
         facts = self.history.facts_with_source(
             self.session, table.live, self.changes, old.typed(table), table.parts, self.later_positions
@@ -171,7 +174,8 @@ class _Run:
         self, difference: Difference, by_old: StagedRows, inserted: StagedRows, by_value: StagedRows
     ) -> Counter[str]:
         """Keep the changes that the conditions and the kinds select, and return their number by kind."""
-        table, repair = difference.table, self.repair
+        table = difference.table
+        repair = self.repair
         all_changes = difference.count()
         difference.narrow(by_old.name(table), inserted.name(table), self.plan.reverted[table.live.table.oid])
         if set(self.kinds) == {"updated"} and has_editable_key(table.live):
@@ -187,8 +191,10 @@ class _Run:
         return selected
 
     def _write(self, difference: Difference, *, has_deleted: bool) -> None:
-        live, changes = difference.live, self.changes
-        folder, index = changes.folder, self.indexes[live.table.oid]
+        live = difference.live
+        changes = self.changes
+        folder = changes.folder
+        index = self.indexes[live.table.oid]
         if has_deleted:
             has_updates = "updated" in self.kinds
             add_referring(self.session, live, self.repair, changes, needs_keys=False, has_updates=has_updates)

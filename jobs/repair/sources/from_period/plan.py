@@ -100,7 +100,8 @@ class _Planner:
         self._later_rows = _tables_with_rows(later) if later else defaultdict(list)
 
     def compared(self, live: Description, keys: list[RelationKey], old_columns: OldColumns) -> ComparedTable:
-        table, kinds = live.table, self._selection.kinds
+        table = live.table
+        kinds = self._selection.kinds
         plan.refuse_key_columns(live, self._selection.columns)
         self.later_parts[table.oid] = self._find_later_parts(keys)
         old_columns.refuse_likely_renames(live, self._selection.columns)
