@@ -44,7 +44,8 @@ class Difference:
     new: str
 
     def __post_init__(self) -> None:
-        self.live, self.kinds = self.table.live, temporary_name()
+        self.live = self.table.live
+        self.kinds = temporary_name()
 
     def pair(self, earlier: str, later: str) -> None:
         """Fill the three tables from two that have no numbers. Without a key, only equal rows are paired."""
@@ -139,7 +140,8 @@ class Difference:
 
     def keep_kinds(self, kinds: Collection[str]) -> list[str]:
         """Keep the changes of these kinds, and return warnings."""
-        counts, warnings = self.count(), []
+        counts = self.count()
+        warnings = []
         if others := [kind for kind in sorted(counts) if kind not in kinds]:
             rows = join_names([pluralize(counts[kind], f"{kind} row") for kind in others])
             warnings.append(f"The period also has {rows} in {self.live.name}, which only `--only` selects.")
