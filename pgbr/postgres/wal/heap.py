@@ -33,6 +33,7 @@ INSERT, DELETE, UPDATE, HOT_UPDATE, CONFIRM, MULTI_INSERT = 0x0A00, 0x0A10, 0x0A
 NEW_PAGE = 0x80  # It may be added to a kind.
 WRITES = frozenset({INSERT, DELETE, UPDATE, HOT_UPDATE, CONFIRM, MULTI_INSERT})
 UPDATES = frozenset({UPDATE, HOT_UPDATE})
+UPDATE_KINDS = UPDATES | {action | NEW_PAGE for action in UPDATES}
 WRITE_KINDS = WRITES | {action | NEW_PAGE for action in (INSERT, UPDATE, HOT_UPDATE, MULTI_INSERT)}
 # These change no row that a transaction could see. They are TRUNCATE, LOCK and INPLACE of the manager Heap,
 # and REWRITE, three kinds of pruning, VISIBLE, LOCK_UPDATED and NEW_CID of Heap2.
@@ -48,7 +49,12 @@ ONE_BLOCK_BYTES = ONE_BLOCK.size
 # confirmation counts, because the position of a super-deleted row can be reused at once.
 IS_SPECULATIVE, IS_SUPER_DELETE, IS_MOVE = 0x04, 0x08, 0x10
 KEEPS_PREFIX, KEEPS_SUFFIX = 0x20, 0x40
-SHORT, TWO_SHORTS = struct.Struct("=H"), struct.Struct("=HH")
+KEEPS_BYTES = KEEPS_PREFIX | KEEPS_SUFFIX
+PAGE_KEY = struct.Struct("=QI")  # a file and a page's number, as a record has them
+PLAIN_CHANGE = struct.Struct("=24xBBH4x12sB")  # like `ONE_BLOCK`, with the `PAGE_KEY`
+SHORT = struct.Struct("=H")
+# The lengths of the prefix or suffix, or of both, and the size of the new row's header.
+ONE_KEPT, BOTH_KEPT = struct.Struct("=H4xB"), struct.Struct("=HH4xB")
 UPDATED = struct.Struct("=4xHxB4xH")  # the old row's number, flags, the new row's number
 DELETED = struct.Struct("=4xHxB")  # the row's number, flags
 INSERTED_COUNT = struct.Struct("=2xH")
@@ -148,59 +154,59 @@ class HeapReader:
                 self._last_page(lsn, file, split_record(record, self._major)[0])
             return []
         store = self._store
-        block_id, flags, data_bytes, number, tag, _ = ONE_BLOCK.unpack_from(record)
-        page = other_page = store.pages.get(file << 32 | number)
+        block_id, flags, data_bytes, key, tag = PLAIN_CHANGE.unpack_from(record)
+        page = store.pages.get(key)
         # Most changes have one block, a known page and no image.
         if page and tag == SHORT_DATA and not (block_id or flags & BEGINS_PAGE):
+            old_page = page
             main_at = ONE_BLOCK_BYTES + data_bytes
             written = record[ONE_BLOCK_BYTES:main_at]
-            main = record[main_at:]
         else:
             blocks, main = split_record(record, self._major)
-            number, flags, image, compression, written = blocks[0]
-            page = store.pages.get(file << 32 | number)
-            if page is None or flags & BEGINS_PAGE:
-                page = store.begin(file << 32 | number, lsn, image, compression)
+            main_at = len(record) - len(main)
+            page = self._page_of(lsn, file, blocks[0])
+            old_page = self._last_page(lsn, file, blocks[1:]) or page
+            _, _, image, _, written = blocks[0]
             if image:  # It shows the page after the change.
                 written = b""
-            other_page = self._last_page(lsn, file, blocks[1:])
-        action = kind & ~NEW_PAGE
-        if action in UPDATES:
-            return [self._update(other_page or page, page, written, main)]
-        if action == DELETE:
-            number, flags = DELETED.unpack_from(main)
+        if kind in UPDATE_KINDS:
+            old_number, flags, number = UPDATED.unpack_from(record, main_at)
+            old = old_page.rows.get(old_number) or store.get(old_page, old_number)
+            if not written:
+                return [(old, store.get(page, number), False)]
+            new = _complete(written, flags, old) if flags & KEEPS_BYTES else written
+            store.put(page, number, new)
+            return [(old, new, False)]
+        if kind == DELETE:
+            number, flags = DELETED.unpack_from(record, main_at)
             return [] if flags & IS_SUPER_DELETE else [(store.get(page, number), b"", bool(flags & IS_MOVE))]
+        action = kind & ~NEW_PAGE
         if action == MULTI_INSERT:
-            return self._insert_several(page, written, _inserted_numbers(kind, main))
-        (number,) = SHORT.unpack_from(main)
+            return self._insert_several(page, written, _inserted_numbers(kind, record[main_at:]))
+        (number,) = SHORT.unpack_from(record, main_at)
         if written:
             store.put(page, number, written)
-        if action == INSERT and main[2] & IS_SPECULATIVE:
+        if action == INSERT and record[main_at + 2] & IS_SPECULATIVE:
             return []
         return [(b"", written or store.get(page, number), False)]
+
+    def _page_of(self, lsn: int, file: int, block: Block) -> Page:
+        """Return a block's page, after replacing it with the block's image if it has one."""
+        number, flags, image, compression, _ = block
+        key = PAGE_KEY.pack(file, number)
+        page = self._store.pages.get(key)
+        if page is None or flags & BEGINS_PAGE:
+            return self._store.begin(key, lsn, image, compression)
+        return page
 
     def _last_page(self, lsn: int, file: int, blocks: list[Block]) -> Page | None:
         """Take the images of some blocks, and return the last of their pages that belongs to the table."""
         page = None
-        for number, flags, image, compression, _ in blocks:
-            if flags & FORK:  # such as the visibility map
-                continue
-            key = file << 32 | number
-            page = self._store.pages.get(key)
-            if page is None or flags & BEGINS_PAGE:
-                page = self._store.begin(key, lsn, image, compression)
+        for block in blocks:
+            _, flags, _, _, _ = block
+            if not flags & FORK:  # Other forks are the visibility map and the free space map.
+                page = self._page_of(lsn, file, block)
         return page
-
-    def _update(self, old_page: Page, new_page: Page, written: bytes, main: bytes) -> Change:
-        old_number, flags, new_number = UPDATED.unpack_from(main)
-        old = self._store.get(old_page, old_number)
-        if not written:
-            return old, self._store.get(new_page, new_number), False
-        new: bytes | None = written
-        if flags & (KEEPS_PREFIX | KEEPS_SUFFIX):
-            new = _complete(written, flags, old) if old else None
-        self._store.put(new_page, new_number, new)
-        return old, new, False
 
     def _insert_several(self, page: Page, written: bytes, numbers: Iterable[int]) -> list[Change]:
         changes: list[Change] = []
@@ -216,19 +222,25 @@ class HeapReader:
         return changes
 
 
-def _complete(written: bytes, flags: int, old: bytes) -> bytes:
+def _complete(written: bytes, flags: int, old: bytes | None) -> bytes | None:
     """Return the row of an update that left out the first and last bytes that it shares with the old one."""
+    if not old:
+        return None
+    prefix = suffix = 0
     if not flags & KEEPS_SUFFIX:
-        prefix, suffix, header_at = written[0] | written[1] << 8, 0, 2
+        prefix, header_size = ONE_KEPT.unpack_from(written)
+        header_at = 2
     elif not flags & KEEPS_PREFIX:
-        prefix, suffix, header_at = 0, written[0] | written[1] << 8, 2
+        suffix, header_size = ONE_KEPT.unpack_from(written)
+        header_at = 2
     else:
-        (prefix, suffix), header_at = TWO_SHORTS.unpack_from(written), 4
-    data_at = header_at + written[header_at + HEADER_SIZE_AT] - OMITTED_BYTES
+        prefix, suffix, header_size = BOTH_KEPT.unpack_from(written)
+        header_at = 4
+    data_at = header_at + header_size - OMITTED_BYTES
     old_data_at = old[HEADER_SIZE_AT] - OMITTED_BYTES
-    kept_start = old[old_data_at : old_data_at + prefix]
-    kept_end = old[-suffix:] if suffix else b""
-    row = b"".join((written[header_at:data_at], kept_start, written[data_at:], kept_end))
+    row = written[header_at:data_at] + old[old_data_at : old_data_at + prefix] + written[data_at:]
+    if suffix:
+        row += old[-suffix:]
     if len(row) > PAGE_BYTES:
         raise ValueError("a row is larger than its page")
     return row

@@ -23,13 +23,13 @@ Place = tuple[IO[bytes], int, int]  # a file, a size and an offset
 
 
 class Page:
-    """`lsn` is that of the record that began it. `rows` is None if there are none, or they are `spilled`."""
+    """`lsn` is that of the record that began it. `rows` is empty while they are `spilled`."""
 
     __slots__ = ("compression", "image", "lsn", "rows", "spilled")
 
     def __init__(self, lsn: int, image: bytes | Place, compression: int) -> None:
         self.lsn, self.image, self.compression = lsn, image, compression
-        self.rows: dict[int, bytes | None] | None = None
+        self.rows: dict[int, bytes | None] = {}
         self.spilled: Place | None = None
 
 
@@ -37,7 +37,7 @@ class PageStore:
     """Moves what exceeds `MAX_HELD_BYTES` to nameless files in `folder`. It must be closed."""
 
     def __init__(self, folder: Path) -> None:
-        self.pages: dict[int, Page] = {}
+        self.pages: dict[bytes, Page] = {}
         self._folder = folder
         self._files: list[IO[bytes]] = []
         self._held_bytes = 0
@@ -47,7 +47,7 @@ class PageStore:
         for file in self._files:
             file.close()
 
-    def begin(self, key: int, lsn: int, image: bytes, compression: int) -> Page:
+    def begin(self, key: bytes, lsn: int, image: bytes, compression: int) -> Page:
         """Replace a page with its image, or with an empty one."""
         page = self.pages[key] = Page(lsn, image, compression)
         self._hold(len(image))
@@ -57,7 +57,7 @@ class PageStore:
         """Return a row, or None if the WAL has not shown it."""
         if page.spilled:
             self._load(page, page.spilled)
-        if page.rows and number in page.rows:
+        if number in page.rows:
             return page.rows[number]
         if not page.image:
             return None
@@ -71,8 +71,6 @@ class PageStore:
     def put(self, page: Page, number: int, row: bytes | None) -> None:
         if page.spilled:
             self._load(page, page.spilled)
-        if page.rows is None:
-            page.rows = {}
         page.rows[number] = row
         self._held_bytes += ROW_OVERHEAD + len(row or b"")
         if self._held_bytes > MAX_HELD_BYTES:  # This repeats `_hold`, because it runs for every row.
@@ -106,7 +104,7 @@ class PageStore:
             if page.image and isinstance(page.image, bytes):
                 page.image = self._write(page.image)
             if page.rows:
-                page.rows, page.spilled = None, self._write(marshal.dumps(page.rows))
+                page.rows, page.spilled = {}, self._write(marshal.dumps(page.rows))
         self._files[-1].flush()
         self._held_bytes = 0
 

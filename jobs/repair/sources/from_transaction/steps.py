@@ -21,7 +21,7 @@ MOVES = {True: "t", False: ""}
 CREATE_FILE = 0x0210  # a kind of `pgbr.postgres.wal.records.Header`
 KINDS = heap.WRITE_KINDS | heap.UNKNOWN_KINDS | {CREATE_FILE}
 VERBS = dict.fromkeys(heap.WRITE_KINDS, "inserted")
-VERBS |= {kind: "updated" for kind in heap.WRITE_KINDS if kind & ~heap.NEW_PAGE in heap.UPDATES}
+VERBS |= dict.fromkeys(heap.UPDATE_KINDS, "updated")
 VERBS[heap.DELETE] = "deleted"
 
 
