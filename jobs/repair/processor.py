@@ -61,7 +61,7 @@ class RepairProcessor:
         with (
             as_failure(control, conninfo.secrets),
             job_directory(job) as folder,
-            keeping_segments(folder, with_headers=True),
+            keeping_segments(folder, several_passes=True),
         ):
             if order.is_preview:  # It shows every risk, because applying it accepts none by itself.
                 control.risks = RiskLog()

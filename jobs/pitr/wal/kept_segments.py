@@ -17,6 +17,7 @@ from jobs.runtime import scratch
 from pgbr.postgres.wal.walks import Walks
 
 MAX_BYTES = 2**30
+MAX_BYTES_FOR_ONE_PASS = 2**26  # Only the segments around its start are read again.
 MAX_HEADER_BYTES = 2**30  # The headers take about a thirteenth of a web application's WAL.
 MIN_FREE_BYTES = 4 * 2**30  # Speed must not take space that the job needs.
 
@@ -27,6 +28,7 @@ class _Kept:
 
     folder: Path
     walks: Walks
+    max_bytes: int
     paths: dict[frozenset[str], Path] = field(default_factory=dict)
     size: int = 0
 
@@ -35,11 +37,15 @@ _kept: ContextVar[_Kept | None] = ContextVar("kept_segments", default=None)
 
 
 @contextmanager
-def keeping_segments(folder: Path, *, with_headers: bool = False) -> Iterator[None]:
-    """Keep segments in a job's directory during the block. Headers pay off if most WAL is read again."""
-    spare_bytes = scratch.free_bytes(folder) - MIN_FREE_BYTES if with_headers else 0
+def keeping_segments(folder: Path, *, several_passes: bool = False) -> Iterator[None]:
+    """Keep segments in a job's directory during the block. Headers pay off only with `several_passes`."""
+    max_bytes = MAX_BYTES_FOR_ONE_PASS
+    header_bytes = 0
+    if several_passes:
+        max_bytes = MAX_BYTES
+        header_bytes = min(scratch.free_bytes(folder) - MIN_FREE_BYTES, MAX_HEADER_BYTES)
     with tempfile.TemporaryFile(dir=folder, buffering=0) as headers:
-        token = _kept.set(_Kept(folder, Walks(headers, min(spare_bytes, MAX_HEADER_BYTES))))
+        token = _kept.set(_Kept(folder, Walks(headers, header_bytes), max_bytes))
         try:
             yield
         finally:
@@ -60,7 +66,7 @@ def offer(files: Iterable[WalFile], path: Path) -> None:
     """Keep the segment that was assembled from `files`, if there is room."""
     kept = _kept.get()
     size = path.stat().st_size
-    if kept is None or kept.size + size > MAX_BYTES or scratch.free_bytes(kept.folder) < MIN_FREE_BYTES:
+    if kept is None or kept.size + size > kept.max_bytes or scratch.free_bytes(kept.folder) < MIN_FREE_BYTES:
         return
     link = kept.folder / f"kept-segment-{kept.size}"
     with suppress(OSError):  # Some file systems have no hard links.

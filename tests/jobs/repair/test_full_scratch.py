@@ -88,7 +88,7 @@ def test_drill_server_that_cannot_start_names_the_temporary_directory(disk, sett
 def test_record_headers_that_do_not_fit_the_disk_are_not_kept(disk, monkeypatch, count):
     monkeypatch.setattr(kept_segments, "MIN_FREE_BYTES", 0)
     walk = Walk([(1, 2, 3, 4, 5, 6)] * count, 0, 0)
-    with kept_segments.keeping_segments(disk.folder, with_headers=True):
+    with kept_segments.keeping_segments(disk.folder, several_passes=True):
         walks = kept_segments.walks()
         walks.offer("fits", walk)
         disk.fill(0)
