@@ -72,10 +72,33 @@ class KeyEvidence:
         )
         if self.log.is_backup:
             self.history.advised = control.retry_on_outage(self._advised_statements)
-        if not order.policy.trust_keys:
-            self._read_log(target)
         if isinstance(order.source, Period):
             _, self.history.period_end = order.source.span(order.database)
+
+    def read_log(self, changes: Changes | None = None) -> None:
+        """Search the later WAL for what happened to sequences. Call this before the other methods.
+
+        That is skipped if the `changes` are already known, and no sequence can concern them.
+        """
+        if self._order.policy.trust_keys:
+            return
+        target = self.history.target
+        server = self._start.server
+        backup = self._start.start.backup
+        if backup and backup.database_id == self._order.database.id:  # The time of a clone is unknown.
+            server = self._control.retry_on_outage(partial(server_covering, self._order.database))
+        if server is None or target.server not in ("", server.system_identifier):
+            return
+        with read_only_transaction(self._lock.require_target_session()) as session:
+            if not session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount:
+                return
+            if changes and not _involves_sequences(session, changes):
+                return
+        since, _ = self._start.span(self._order.database)
+        self.log.read(server, since, target.database, self._order.keys, self._control)
+        # A backup and a stored preview need neither the WAL nor its key.
+        if self.log.error and not (backup or self._order.preview_id):
+            self._unchecked.append(f"pgbr could not look for sequences that were set back. {self.log.error}")
 
     def replay_reason(self, changes: Changes) -> str:
         """Return why the live positions of idle sequences cannot stand in for earlier ones, or else ""."""
@@ -220,22 +243,6 @@ class KeyEvidence:
             statements += advised or []
         return statements
 
-    def _read_log(self, target: Identifiers) -> None:
-        server = self._start.server
-        backup = self._start.start.backup
-        if backup and backup.database_id == self._order.database.id:  # The time of a clone is unknown.
-            server = self._control.retry_on_outage(partial(server_covering, self._order.database))
-        if server is None or target.server not in ("", server.system_identifier):
-            return
-        with read_only_transaction(self._lock.require_target_session()) as session:
-            if not session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount:
-                return
-        since, _ = self._start.span(self._order.database)
-        self.log.read(server, since, target.database, self._order.keys, self._control)
-        # A backup and a stored preview need neither the WAL nor its key.
-        if self.log.error and not (backup or self._order.preview_id):
-            self._unchecked.append(f"pgbr could not look for sequences that were set back. {self.log.error}")
-
 
 def _start_of(order: RepairOrder) -> OldState:
     """Return the state before all the changes that the repair takes back."""
@@ -251,6 +258,15 @@ def _identify(session: Session) -> Identifiers:
     with read_only_transaction(session):
         ((oid,),) = session.execute("SELECT oid FROM pg_database WHERE datname = current_database()")
         return Identifiers(system_identifier(session), oid)
+
+
+def _involves_sequences(session: Session, changes: Changes) -> bool:
+    """Return whether a sequence fills a column of a changed table, or of one to which its rows refer."""
+    if changes.sequences or changes.estimated:
+        return True
+    oids = set(OldKeys(session, changes).holders)
+    oids.update(table.oid for table in live_tables(session, changes.tables) if table)
+    return any(sequence_columns_by_table(session, list(oids)).values())
 
 
 def _ascending_sequences(session: Session, changes: Changes) -> Iterator[tuple[Table, SequenceColumn]]:

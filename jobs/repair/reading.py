@@ -84,8 +84,11 @@ class ChangeReader:
         """Return the changes with the evidence about their keys. Call this under the target's lock."""
         source = self.order.source
         evidence = KeyEvidence(self.job, self.order, lock, self.folder, self.control)
+        if not isinstance(source, Transactions):  # A comparison needs the log to find the changes.
+            evidence.read_log()
         found = self._read_source(lock, evidence.history, replayed)
         if isinstance(source, Transactions):
+            evidence.read_log(found.changes)
             if not found.is_previewed and (reason := evidence.replay_reason(found.changes)):
                 found = ReadChanges(self._replay_again(source, found.changes, reason))
             later_wal = LaterWal(source, self.order.keys, found.changes, self.folder, self.control)

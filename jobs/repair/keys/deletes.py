@@ -20,9 +20,8 @@ class Deletes:
     _open: dict[int, dict[int, int]] = field(default_factory=lambda: defaultdict(dict))  # LSNs by ID and file
     _last: dict[int, Delete] = field(default_factory=dict)
 
-    @property
-    def has_open(self) -> bool:
-        return bool(self._open)
+    def is_open(self, xid: int) -> bool:
+        return xid in self._open
 
     def add(self, xid: int, file: int, lsn: int) -> None:
         self._open[xid][file] = lsn

@@ -25,7 +25,7 @@ from jobs.runtime.control import JobControl
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
-from pgbr.postgres.wal.control_records import COMMITS, ENDINGS, read_ending
+from pgbr.postgres.wal.control_records import COMMITS, ENDINGS, is_plain, read_ending
 from pgbr.postgres.wal.heap import DELETE, INSERT, MULTI_INSERT, NEW_PAGE, UPDATES
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.sequences import Start, starts_since
@@ -105,7 +105,9 @@ class SequenceLog:
                         first_deletes.setdefault(file, lsn)
                     elif kind in INSERTS:
                         last_inserts[file] = lsn
-                    elif kind in ENDINGS and (deletes.has_open or not is_reached):
+                    elif kind in ENDINGS:
+                        if is_reached and not deletes.is_open(xid) and is_plain(batch.data, start, kind):
+                            continue
                         ending = read_ending(batch.data[start : start + length], xid, kind, major)
                         is_reached = is_reached or (kind in COMMITS and ending.time > since)
                         if is_reached and kind in COMMITS:

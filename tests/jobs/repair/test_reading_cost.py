@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from jobs.pitr.wal import kept_segments
+from jobs.repair.keys.sequence_log import SequenceLog
 from jobs.repair.sources.from_transaction import logged_rows
 from pgbr.postgres.wal import heap, walker
 from tests.dashboard.management.conftest import call as call
@@ -160,3 +161,30 @@ def test_nearby_transaction_that_began_in_an_earlier_segment_is_listed_whole(rep
         mistake = shop.commit("UPDATE items SET n = 7 WHERE id = 1")
         long.execute("UPDATE items SET n = 3 WHERE id = 90")
     assert "updated 11 rows" in str(repairs.repair(*each(mistake), "--preview").repair["result"]["nearby"])
+
+
+@pytest.mark.parametrize(
+    ("table", "is_searched"), [("notes", False), ("users", True), ("posts", True), ("likes", True)]
+)
+def test_later_wal_is_searched_only_if_a_sequence_concerns_the_changed_rows(
+    repairs, monkeypatch, table, is_searched
+):
+    shop = repairs.start("""
+        CREATE TABLE users (id serial PRIMARY KEY, n int);
+        CREATE TABLE posts (slug text PRIMARY KEY, author int REFERENCES users, n int);
+        CREATE TABLE likes (users_id int, n int);
+        CREATE TABLE notes (id uuid PRIMARY KEY, n int);
+        INSERT INTO users (n) VALUES (0); INSERT INTO posts VALUES ('a', 1, 0);
+        INSERT INTO likes VALUES (1, 0);
+        INSERT INTO notes VALUES (gen_random_uuid(), 0)""")
+    mistake = shop.commit(f"DELETE FROM {table}" if table == "likes" else f"UPDATE {table} SET n = 1")
+    searches = []
+
+    def read(*arguments, original=SequenceLog.read):
+        searches.append(arguments)
+        original(*arguments)
+
+    monkeypatch.setattr(SequenceLog, "read", read)
+    repairs.repair("--apply", repairs.repair(*each(mistake), "--preview").id)
+    assert shop.run(f"SELECT n FROM {table}") == [0]
+    assert bool(searches) == is_searched
