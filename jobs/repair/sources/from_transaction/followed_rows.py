@@ -31,14 +31,15 @@ END_UNSELECTED_MOVES = """
 UPDATE steps SET moves = false FROM commits WHERE moves AND commits.xid = steps.xid AND NOT is_selected
 """
 # LIMIT forces an index lookup. A join would read all of "links" for each version of a row that has many.
+# Positions sort faster than files, of which most are equal.
 FOLLOW = """
 CREATE UNLOGGED TABLE links AS SELECT previous, lsn FROM (
-    SELECT lsn, creates, lag(lsn) OVER w AS previous, lag(creates) OVER w AS follows_creation
+    SELECT lsn, creates, lag(CASE WHEN creates THEN lsn END) OVER w AS previous
     FROM (
         SELECT lsn, file, old AS tid, false AS creates FROM steps WHERE old IS NOT NULL
         UNION ALL SELECT lsn, coalesce(new_file, file), new, true FROM steps WHERE new IS NOT NULL
-    ) AS events WINDOW w AS (PARTITION BY file, tid ORDER BY lsn)
-) AS ordered WHERE follows_creation AND NOT creates;
+    ) AS events WINDOW w AS (PARTITION BY tid, file ORDER BY lsn)
+) AS ordered WHERE previous IS NOT NULL AND NOT creates;
 CREATE UNIQUE INDEX ON links (previous);
 CREATE INDEX ON links (lsn);
 ANALYZE links;
