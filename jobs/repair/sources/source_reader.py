@@ -30,6 +30,7 @@ from jobs.repair.sources.from_backup.progress import ComparisonProgress
 from jobs.repair.sources.from_period.comparison import compare_period
 from jobs.repair.sources.from_period.plan import plan_period
 from jobs.repair.sources.from_period.states import DumpedState
+from jobs.repair.sources.read_ahead import ReadAhead
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.plan import RestorePlan
 from jobs.restore.preflight.money import FormatCheck
@@ -236,7 +237,7 @@ class SourceReader:
                 list(source.found), loader, Path(mkdtemp(dir=self._dumps)), self._control
             )
         loader.begin(self._lock.conninfo.replace_database(self._lock.name), None)
-        scripts = script_source(loader, archive)
+        scripts = ReadAhead(script_source(loader, archive), opened.dump)
         return DumpedState(opened.dump, scripts, loader.plan.formats.monetary, source.stored.recovered)
 
     @contextmanager
