@@ -146,7 +146,6 @@ def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:
     Return (None, True) while the metadata database is unreachable.
     """
     try:
-        connection.close_if_unusable_or_obsolete()
         view = listing.find_job(user, job_id)
         return view, view.status != "pending" or live_workers(view.queue).exists()
     except OperationalError, InterfaceError:
