@@ -1,10 +1,11 @@
 """Measure row histories and the search by table against pg_waldump, and a one-row revert, on pgbench's WAL.
 
-    python -m bench.row_history [--sizes MB ...] [--major N] [--web [--other CHECKOUT]] [--json FILE]
+    python -m bench.row_history [--sizes MB ...] [--major N] [--json FILE]
+    python -m bench.row_history --web [--other CHECKOUT] [--rounds N] [...]
 
 Each period starts at the base backup. The results are checked against pgbench's own table of transactions.
-With --web, `bench.web_history` measures a web application's WAL instead. With --other, the search and the
-preview of twelve transactions run in three alternating rounds. At --sizes 350, that takes about six minutes.
+With --web, `bench.web_history` measures a web application's WAL instead. The search and the preview of twelve
+transactions run in each of the --rounds. With --other and --sizes 350, a round takes about 90 seconds.
 """
 
 from __future__ import annotations
@@ -179,12 +180,13 @@ def main() -> None:
     parser.add_argument("--sizes", type=int, nargs="+", help="MB of WAL (default: 500 5000, or 350 3500)")
     parser.add_argument("--web", action="store_true", help="use a web application's workload")
     parser.add_argument("--other", type=Path, metavar="CHECKOUT", help="with --web, compare with this one")
+    parser.add_argument("--rounds", type=int, default=3, help="with --web, the rounds (default: 3)")
     parser.add_argument("--major", type=int, default=17, help="PostgreSQL major version (default: 17)")
     add_json_option(parser)
     given = parser.parse_args()
     exit_on_sigterm()
     if given.web:
-        measure_web(sorted(given.sizes or [350, 3500]), given.major, given.other, given.json)
+        measure_web(sorted(given.sizes or [350, 3500]), given.major, given.other, given.rounds, given.json)
         return
     server, sizes = servers.private(given.major), sorted(given.sizes or [500, 5000])
     try:

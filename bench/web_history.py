@@ -23,7 +23,6 @@ BASELINE, SEARCH, HISTORY = "pg_waldump", "search of all tables", "history of a 
 ONE, TWELVE = "preview of one row", "preview of twelve transactions"
 CPU_AIMS = {SEARCH: 3.5, TWELVE: 6}
 OTHER_AIMS = {HISTORY: 1, SEARCH: 0.75, ONE: 1, TWELVE: 0.6}  # relative to release 1.5.0
-ROUNDS = 3  # of the methods in `CPU_AIMS`, if there is another checkout
 MEMORY_AIM = 500
 FIRST_MATCH_AIM = 0.1  # of the search's time, at the largest size
 OWN, OTHER = "this", "other"
@@ -128,13 +127,13 @@ def _require(is_right: bool, details: str = "") -> None:
         raise AssertionError(f"The result differs from what was written. {details}")
 
 
-def measure_day(trial: Trial, other: Path | None) -> list[Line]:
-    """Return a line for each run. The checkouts take turns to go first."""
+def measure_day(trial: Trial, other: Path | None, rounds: int) -> list[Line]:
+    """Return a line for each run. The checkouts take turns to go first. Only `CPU_AIMS` are repeated."""
     trials = {OWN: trial}
     if other:
         trials[OTHER] = replace(trial, instance=replace(trial.instance, checkout=other))
     lines: list[Line] = []
-    for number in range(ROUNDS if other else 1):
+    for number in range(rounds):
         for checkout in sorted(trials, reverse=number % 2 == 0):
             one = trials[checkout]
             ways = {
@@ -182,7 +181,7 @@ def aims_of(runs: list[Line], first_matches: list[FirstMatch]) -> Iterator[Aim]:
     yield at_most(f"first match / search at {last.size:,} MB", last.first / last.total, FIRST_MATCH_AIM, "x")
 
 
-def measure_web(sizes: list[int], major: int, other: Path | None, file: Path | None) -> None:
+def measure_web(sizes: list[int], major: int, other: Path | None, rounds: int, file: Path | None) -> None:
     lines: list[Line] = []
     first_matches: list[FirstMatch] = []
     for size in sizes:
@@ -194,8 +193,11 @@ def measure_web(sizes: list[int], major: int, other: Path | None, file: Path | N
             with new_instance() as instance:
                 with instance.working():
                     day = write_day(instance, url, size)
+                    # This waits for the last WAL. Otherwise the first method would pay for storing it.
+                    since = f"--since={day.since.isoformat()}"
+                    instance.run("row_history", "source", "--table=quiet_1", since, "--wait")
                 trial = Trial(instance, server.cluster.tools.bin, server.cluster.data, day, size)
-                lines += measure_day(trial, other)
+                lines += measure_day(trial, other, rounds)
                 first_matches += filter(None, [trial.first_match])
         finally:
             servers.discard(server)
