@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from argparse import BooleanOptionalAction
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -11,8 +11,6 @@ from django.core.management.base import CommandParser
 from dashboard.management.repeated_options import CommaSeparated
 from jobs.repair.engine.planning.policy import CHOICES
 from jobs.requests.repair import OPTIONS
-
-IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 
 
 def add_repair_options(parser: CommandParser, names: Iterable[str]) -> None:
@@ -53,9 +51,3 @@ def policy_options(repair: Mapping[str, Any]) -> Iterator[str]:
                 yield f"--{choice.flag}={','.join(ids)}"
         elif value and name != "groups":
             yield from (f"--{choice.flag}={entry}" for entry in value)
-
-
-def transaction_options(ids: Sequence[str]) -> Iterator[str]:
-    """Yield the options with which `repair` reverts these transactions."""
-    for start in range(0, len(ids), IDS_PER_ARGUMENT):
-        yield f"--transaction={','.join(ids[start : start + IDS_PER_ARGUMENT])}"

@@ -215,7 +215,8 @@ def _format_nearby_line(line: NearbyLine, values: Sequence[NearbyValues]) -> str
 
 def _adding(view: JobView, ids: Sequence[str]) -> str:
     """Return the command that previews a job's transactions together with others."""
-    from dashboard.management.repair_selection import policy_options, transaction_options
+    from dashboard.management.repair_selection import policy_options
+    from dashboard.management.transaction_options import transaction_options
     from jobs.pitr.servers import recorded_server, repair_names
 
     repair = view.repair_record

@@ -24,6 +24,7 @@ from jobs.catalog.usable_copies import lost_message, no_survivor_message
 from jobs.metadata.connections import release_connection
 from jobs.models import BackupCopy, BackupJob, Upload
 from jobs.models.storage import CopyState
+from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.crypto import age
 from pgbr.crypto.age import HeadDigest, NoMatchingKey, read_head
@@ -438,3 +439,15 @@ def upload_backup_file(
     )
     found.require_size()
     return found
+
+
+@contextmanager
+def mark_corrupt_on_error(stored: BackupFile, control: JobControl) -> Iterator[None]:
+    """Mark a backup's copy as corrupt if the block finds a checksum mismatch, and re-raise the error."""
+    try:
+        yield
+    except BackupFileCorrupt as error:
+        copy, message = stored.copy, str(error)
+        if copy is not None:
+            control.retry_on_outage(lambda: copies.mark_corrupt(copy.id, message))
+        raise

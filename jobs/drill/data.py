@@ -6,9 +6,8 @@ from collections.abc import Generator, Iterator
 from contextlib import closing
 from functools import partial
 
-from jobs.catalog.artifact import BackupFile, VerifyingReader
+from jobs.catalog.artifact import BackupFile, VerifyingReader, mark_corrupt_on_error
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
-from jobs.restore.processor import mark_corrupt_on_error
 from jobs.target import sessions
 from jobs.target.text_formats import set_for_session
 from pgbr.postgres.client.connection.conninfo import Conninfo

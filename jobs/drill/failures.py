@@ -16,13 +16,12 @@ import psycopg
 from django.db.models.functions import Now
 
 from jobs.catalog import copies
-from jobs.catalog.artifact import BackupFileCorrupt, VerifyingReader, backup_files
+from jobs.catalog.artifact import BackupFileCorrupt, VerifyingReader, backup_files, mark_corrupt_on_error
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import DrillOutcome
 from jobs.queue import finish
 from jobs.queue.job import Job
 from jobs.restore.apply import RestoreIncomplete
-from jobs.restore.processor import mark_corrupt_on_error
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import HandBack, JobFailed

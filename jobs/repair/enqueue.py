@@ -22,11 +22,13 @@ from jobs.databases.admission_rules import target_need
 from jobs.databases.memberships import grant_advice, inherits_privileges, joinable_owners
 from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
-from jobs.models import RestoreJob
+from jobs.models import PitrServer, RestoreJob
 from jobs.models.base import Queue
 from jobs.pitr.points.scrubs import refreshes_of
 from jobs.pitr.recovery.check import FUTURE_DUMP
 from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
+from jobs.pitr.transactions.summary import TransactionId
+from jobs.pitr.windows import RecoveryPlan, plan_commit
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.repair.checks import rules
@@ -36,7 +38,6 @@ from jobs.repair.engine.repeats import refuse_repeat
 from jobs.repair.orders.order import RepairOrder, recorded_order
 from jobs.repair.orders.source import OldState, Period, Source, Transactions
 from jobs.repair.previews import stored
-from jobs.repair.sources.from_transaction.changes import require_recoverable
 from jobs.repair.sources.from_transaction.target import require_streamed_target
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
@@ -239,6 +240,15 @@ def _require_readable(source: Source, keys: Sequence[str]) -> None:
         if source.server and state.at:
             plan = plan_when_stored(source.server, at=None if state.point else state.at, point=state.point)
             require_keys(source.server, plan, keys)
+
+
+def require_recoverable(
+    server: PitrServer, transaction_id: TransactionId, keys: Sequence[str]
+) -> RecoveryPlan:
+    """Raise `ServiceError` if a transaction is in no recovery window, or a key is missing. No WAL is read."""
+    found = plan_commit(server, transaction_id.timeline, transaction_id.commit_lsn)
+    require_keys(server, found, keys)
+    return found
 
 
 def _refuse_scrub(source: Transactions) -> None:

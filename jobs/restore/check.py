@@ -46,8 +46,8 @@ from jobs.restore.preflight.run import blocking_findings, is_blocked, sort_by_se
 from jobs.restore.preflight.schemas import discount_schemas
 from jobs.restore.preflight.superuser import check_script
 from jobs.restore.prepare import PreflightResult, RestoreSpec, run_preflight
-from jobs.restore.processor import restore_spec
 from jobs.restore.sequence_check import check_sequences, source_positions
+from jobs.restore.stored_spec import restore_spec
 from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.runtime.errors import masked_reason
 from jobs.runtime.finding import Finding, LevelName

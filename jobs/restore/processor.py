@@ -11,7 +11,7 @@ from pathlib import Path
 from uuid import UUID
 
 from jobs.catalog import artifact, copies
-from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader
+from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader, mark_corrupt_on_error
 from jobs.catalog.storages import require_reachable
 from jobs.kinds import REFRESH
 from jobs.models import RestoreJob, Storage
@@ -23,18 +23,16 @@ from jobs.restore.apply import apply_restore, note_target_unchanged, resume_afte
 from jobs.restore.held_swap import swap_held
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.live_state import REPLICATION_STOPS, ROWS_MISSING
-from jobs.restore.preflight.run import check_backup
 from jobs.restore.prepare import RestoreSpec, is_source_server, prepare_target, run_locked_preflight
 from jobs.restore.replaced_locale import replacement_properties, text_fits
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable
-from jobs.restore.role_sources import globals_reader, script_reader
 from jobs.restore.staging import is_out_of_space, link_backup_file, stage_backup_file, verify_during
+from jobs.restore.stored_spec import restore_spec
 from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
-from jobs.runtime.finding import Finding
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import watch_locks
 from jobs.runtime.progress_writer import report_progress
@@ -46,12 +44,8 @@ from jobs.target.destination import Destination, DestinationSpec, LoadFunction
 from jobs.target.lock import TargetLock, lock_target
 from jobs.target.sequence_handover import SequenceHandover
 from pgbr.postgres.client.errors import PgToolsError
-from pgbr.postgres.dump.missing_rows import MissingRows
-from pgbr.postgres.dump.scope import scope_of
 from pgbr.postgres.dumpfiles.archive import limits
 from pgbr.postgres.dumpfiles.archive.contents import Contents
-from pgbr.postgres.dumpfiles.archive.toc import major_of
-from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.storage.base import StoreError
 
 STREAMED_INSTEAD = (
@@ -240,35 +234,6 @@ def _restore_in_place(job: Job, prepared: PreparedRestore, tables: TablePlan, ar
     return Outcome(columns)
 
 
-def restore_spec(stored: BackupFile, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
-    return RestoreSpec(
-        contents,
-        flags,
-        mode,
-        stored.size,
-        linkable=stored.store.supports_links and not stored.sealed,
-        globals_sql=globals_reader(stored, contents),
-        script=script_reader(stored, contents),
-        source_major=major_of(str(stored.manifest.get("server_version", ""))),
-        scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",
-        source_findings=(*check_backup(stored), *_layer_findings(contents)),
-        stored=True,
-        backup=stored.copy.backup if stored.copy is not None else None,
-        database=stored.database,
-        table_dump=stored.copy is not None and bool(stored.copy.backup.flags.get("tables")),
-        omits_privileges=stored.copy is not None and bool(stored.copy.backup.flags.get("no_privileges")),
-        missing_rows=MissingRows.from_manifest(stored.manifest),
-        outside_objects=stored.outside_objects(),
-    )
-
-
-def _layer_findings(contents: Contents) -> Iterator[Finding]:
-    for layer in contents.layers:
-        if layer.warning:
-            title, _, detail = layer.warning.partition(". ")
-            yield Finding("warn", title.removesuffix("."), detail)
-
-
 def _find_readable(found: list[BackupFile], control: JobControl) -> RestoreSource:
     suspects: list[UUID] = []
 
@@ -369,15 +334,3 @@ def _require_same_contents(stored: BackupFile, loader: ArchiveLoader, control: J
     """Raise `JobFailed` if a backup's fallback copy differs from the copy used to plan the restore."""
     if stored.contents(stop=control.stopped) != loader.contents:
         raise JobFailed("One copy of the backup is corrupt, but another is intact. Run the restore again.")
-
-
-@contextmanager
-def mark_corrupt_on_error(stored: BackupFile, control: JobControl) -> Iterator[None]:
-    """Mark a backup's copy as corrupt if the block finds a checksum mismatch, and re-raise the error."""
-    try:
-        yield
-    except BackupFileCorrupt as error:
-        copy, message = stored.copy, str(error)
-        if copy is not None:
-            control.retry_on_outage(lambda: copies.mark_corrupt(copy.id, message))
-        raise

@@ -13,9 +13,9 @@ from django.core.management.base import CommandParser
 
 from dashboard.management.arguments import read_bound, read_keys
 from dashboard.management.base import Refused, UserCommand
-from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import format_table, format_time, printable
+from dashboard.management.transaction_options import transaction_options
 from jobs import times
 from jobs.alarms.incidents import has_columns_again
 from jobs.models import PitrServer

@@ -13,9 +13,9 @@ from dashboard.management.arguments import read_bound, read_keys
 from dashboard.management.base import Refused
 from dashboard.management.history_text import format_coverage, format_recovery
 from dashboard.management.repair_rows import RowsCommand
-from dashboard.management.repair_selection import transaction_options
 from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import printable
+from dashboard.management.transaction_options import transaction_options
 from jobs import services
 from jobs.models.history import Status
 from jobs.repair.engine.model.report import KINDS

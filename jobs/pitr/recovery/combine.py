@@ -12,13 +12,12 @@ from functools import partial
 from pathlib import Path
 
 from jobs.catalog import copies
-from jobs.catalog.artifact import BackupFile, BackupFileCorrupt
+from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, mark_corrupt_on_error
 from jobs.pitr.base_backup.archive import FOLDER, MANIFEST, Member
 from jobs.pitr.base_backup.reader import ArchiveReader
 from jobs.pitr.copies.second_status import explain_unreadable_base
 from jobs.pitr.recovery.target import Route
 from jobs.pitr.recovery.unpack import PIECE_BYTES, SpaceGuard, relative_path, require_space
-from jobs.restore.processor import mark_corrupt_on_error
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.errors import CorruptArchive

@@ -10,7 +10,7 @@ from jobs.catalog.encryption import set_encryption
 from jobs.errors import ServiceError
 from jobs.models import BaseBackup, WalFile
 from jobs.pitr.recovery import replay
-from jobs.repair.sources.from_transaction.changes import require_recoverable
+from jobs.repair.enqueue import require_recoverable
 from jobs.runtime.interface import JobFailed
 from pgbr.crypto import age
 from tests.jobs.pitr.recovering import shared_source

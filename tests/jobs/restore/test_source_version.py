@@ -6,7 +6,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from jobs.restore.processor import restore_spec
+from jobs.restore.stored_spec import restore_spec
 from pgbr.postgres.restore.flags import RestoreFlags
 
 
@@ -18,5 +18,5 @@ def test_the_major_version_is_read_from_releases_and_prereleases(
     version: str | None, major: int | None
 ) -> None:
     stored = Mock(manifest={"server_version": version}, copy=None)
-    with patch("jobs.restore.processor.check_backup", return_value=[]):
+    with patch("jobs.restore.stored_spec.check_backup", return_value=[]):
         assert restore_spec(stored, Mock(layers=()), RestoreFlags(), "new").source_major == major

@@ -11,11 +11,9 @@ from django.db import DatabaseError
 from jobs.errors import ServiceError
 from jobs.models.pitr import PitrServer
 from jobs.pitr.recovery import replay
-from jobs.pitr.recovery.enqueue import require_keys
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.pitr.recovery.replay import Progress
 from jobs.pitr.transactions.summary import TransactionId
-from jobs.pitr.windows import RecoveryPlan, plan_commit
 from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes
 from jobs.repair.sources.from_transaction import refusals
@@ -30,15 +28,6 @@ from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.storage.base import StoreError
-
-
-def require_recoverable(
-    server: PitrServer, transaction_id: TransactionId, keys: Sequence[str]
-) -> RecoveryPlan:
-    """Raise `ServiceError` if a transaction is in no recovery window, or a key is missing. No WAL is read."""
-    found = plan_commit(server, transaction_id.timeline, transaction_id.commit_lsn)
-    require_keys(server, found, keys)
-    return found
 
 
 def transaction_changes(
