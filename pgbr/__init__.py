@@ -3,4 +3,4 @@
 This package has the settings, the entry points, and the libraries that know nothing of Django.
 """
 
-__version__ = "1.5.0"
+__version__ = "2.0.0"
