@@ -227,7 +227,17 @@ def delete_stored(server: PitrServer, seconds: float) -> bool:
         log.warning("could not delete the recovery data of %s: %s", server.name, error)
         row.update(error=sanitize_text(str(error)), error_since=Coalesce("error_since", Now()))
         return False
-    return not has_second and bool(row.filter(slot_exists=False).delete()[0])
+    return not has_second and _delete_row(row.filter(slot_exists=False))
+
+
+@transaction.atomic
+def _delete_row(row: QuerySet[PitrServer]) -> bool:
+    """Delete a server's row, unless its stream has just stored a last file. Return whether it is gone."""
+    server = row.select_for_update().first()  # From now on, the stream cannot record anything.
+    if server is None or WalFile.objects.filter(server=server).exists():
+        return False
+    server.delete()
+    return True
 
 
 def finish_teardowns() -> int:

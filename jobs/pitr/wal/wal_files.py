@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import IO
 
 import zstandard
-from django.db import transaction
+from django.db import IntegrityError, transaction
 from django.db.models import Max, Min, Q, QuerySet
 from django.db.models.functions import Now
 
@@ -143,12 +143,24 @@ def store_range(
     file.complete_until = max(filter(None, (earlier, wal.complete_until)), default=None)
     found = _points_in(server, wal, points)
     store.put_bytes(manifest_key(key), _manifest(file, found, transactions), stop=stop)
-    with transaction.atomic():
+    with _deleting_orphan(server, store, key), transaction.atomic():
         file.save()
         contained.update(delete_after=Now() + DELETE_DELAY)
         RecoveryPoint.objects.bulk_create([point for point in found if not point.pk], ignore_conflicts=True)
         save_transactions(server, transactions)
     return file
+
+
+@contextmanager
+def _deleting_orphan(server: PitrServer, store: Store, key: str) -> Iterator[None]:
+    """Delete an uploaded file if it cannot be recorded, because its server was deleted with all its data."""
+    try:
+        yield
+    except IntegrityError:
+        if not PitrServer.objects.filter(pk=server.pk).exists():
+            store.delete(key)
+            store.delete(manifest_key(key))
+        raise
 
 
 def manifest_of(file: WalFile) -> bytes:

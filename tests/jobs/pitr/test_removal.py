@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from django.contrib.auth.models import User
+from django.db import IntegrityError
 from django.urls import reverse
 
 from dashboard.accounts.ownership_transfer import TransferBlocked
@@ -214,3 +215,32 @@ def test_pitr_server_owner_cannot_be_demoted_or_replaced_by_a_non_superuser(
 
     assert PitrServer.objects.get().user == Database.objects.get().user == boss
     assert (state(), slots(source)) == ((True, "shop", True), [server.slot_name])
+
+
+@pytest.fixture
+def disabled(superuser, tmp_path):
+    """Return a server with stored WAL, which was disabled while its stream was still uploading."""
+    server = stored.make_server(superuser, stored.folder_storage(tmp_path / "wal"))
+    stored.put_wal(server, 1, 2, 1)
+    PitrServer.objects.update(enabled=False, slot_exists=False)
+    return server
+
+
+def test_wal_that_is_stored_during_a_servers_deletion_is_deleted_too(disabled, superuser, monkeypatch):
+    def store_last_file(*arguments, original=teardown._delete_unrecorded):
+        original(*arguments)
+        stored.put_wal(disabled, 2, 3, 2)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(teardown, "_delete_unrecorded", store_last_file)
+        forget(disabled, by=superuser)
+    teardown.finish_teardowns()
+    assert not PitrServer.objects.exists()
+    assert not files_in(Path(disabled.storage.folder))
+
+
+def test_wal_that_is_uploaded_after_a_servers_deletion_leaves_no_file(disabled, superuser):
+    forget(PitrServer.objects.get(), by=superuser)
+    with pytest.raises(IntegrityError):
+        stored.put_wal(disabled, 2, 3, 2)
+    assert not files_in(Path(disabled.storage.folder))
