@@ -4,9 +4,11 @@ import re
 
 import pytest
 
+from jobs.pitr.recovery import latest
 from jobs.repair import processor
 from jobs.repair.keys import sequence_log
 from tests.dashboard.management.conftest import call as call
+from tests.jobs.pitr.recovering import run_queued
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
@@ -247,3 +249,20 @@ def test_imported_key_is_in_doubt_after_the_first_use_of_a_restarted_sequence(re
     shop.run(STRANGER)
     repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
     assert shop.run(AUTHORS) == []
+
+
+@pytest.mark.parametrize("other_key", ["serial", "int"])
+def test_truncation_whose_wal_is_not_stored_yet_is_reported(repairs, monkeypatch, other_key):
+    shop = repairs.start(f"""
+        CREATE TABLE other (id {other_key} PRIMARY KEY);
+        CREATE TABLE plans (code int PRIMARY KEY, name text);
+        CREATE TABLE accounts (email text PRIMARY KEY, plan int REFERENCES plans);
+        INSERT INTO plans VALUES (1, 'free'); INSERT INTO accounts VALUES ('a', 1)""")
+    mistake = shop.commit("DELETE FROM accounts")
+    assert repairs.enqueue(*each(mistake)).code == 0
+    shop.run("TRUNCATE plans CASCADE; INSERT INTO plans VALUES (1, 'gold')")
+    monkeypatch.setattr(latest, "request_upload", lambda _: shop.store())  # as a stream would
+
+    job = run_queued()
+
+    assert "public.plans was emptied" in " ".join(job.warnings)
