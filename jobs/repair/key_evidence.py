@@ -19,7 +19,6 @@ from jobs.queue.job import Job
 from jobs.repair.engine.model.changes import Changes, Identifiers, ReissuedKeys, describe_reasons
 from jobs.repair.engine.staging.fit import live_tables
 from jobs.repair.engine.tables.key_columns import SequenceColumn, sequence_columns_by_table
-from jobs.repair.engine.tables.partitions import MEMBERS
 from jobs.repair.keys import truncations
 from jobs.repair.keys.key_history import KeyHistory, by_sequence, keys_in_doubt
 from jobs.repair.keys.old_keys import OldKeys
@@ -47,10 +46,6 @@ EMPTIED = (
 )
 UNSEARCHED_WAL = "not all later WAL could be searched for a sequence that was set back"
 KEY_CHECK = "A replay recovers {} to tell its old rows from new ones with the same keys, because {}."
-# TRUNCATE updates a table's row in pg_class. VACUUM and ANALYZE keep that row's xmin.
-ALTERED_SINCE = f"""
-SELECT FROM {MEMBERS} JOIN pg_class c ON c.oid = member WHERE age(c.xmin) < age(%s::text::xid) LIMIT 1
-"""
 
 
 class KeyEvidence:
@@ -96,10 +91,13 @@ class KeyEvidence:
         if server is None or target.server not in ("", server.system_identifier):
             return
         with read_only_transaction(self._lock.require_target_session()) as session:
-            if not session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount:
-                return
-            if changes and not _involves_sequences(session, changes):
-                return
+            is_needed = bool(session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount)
+            if is_needed and changes:
+                is_needed = _involves_sequences(session, changes)
+        if not is_needed:
+            if changes:  # A later truncation is known only once its WAL is stored.
+                wait_until_stored(server, is_running=False)
+            return
         since, _ = self._start.span(self._order.database)
         self.log.read(server, since, target.database, self._order.keys, self._control)
         # A backup and a stored preview need neither the WAL nor its key.
@@ -142,14 +140,10 @@ class KeyEvidence:
 
         `on_replay` gets the reason for a replay before it starts, and again with its cost.
         """
-        with read_only_transaction(self._lock.require_target_session()) as session:
-            old = OldKeys(session, changes)
-            may_lack_truncation = not self.log.is_complete and _was_altered_since(session, old)
-        if may_lack_truncation and self._start.server:  # Truncations are found as their WAL is stored.
-            wait_until_stored(self._start.server, is_running=False)
         self.history.truncated = self._truncated(self._start)  # This includes the time after a period.
         found = {}
         with read_only_transaction(self._lock.require_target_session()) as session:
+            old = OldKeys(session, changes)
             undecided = old.exposed - {reissued.oid for reissued in changes.reissued}
             tables = [
                 one for one in queries.tables_by_oid(session, undecided) if one.key not in changes.emptied
@@ -277,13 +271,6 @@ def _involves_sequences(session: Session, changes: Changes) -> bool:
     oids = set(OldKeys(session, changes).holders)
     oids.update(table.oid for table in live_tables(session, changes.tables) if table)
     return any(sequence_columns_by_table(session, list(oids)).values())
-
-
-def _was_altered_since(session: Session, old: OldKeys) -> bool:
-    """Return whether a table whose keys matter may have been emptied after the reverted transactions."""
-    if not old.changes.xids:
-        return False
-    return bool(session.execute(ALTERED_SINCE, [list(old.exposed), min(old.changes.xids)]).rowcount)
 
 
 def _ascending_sequences(session: Session, changes: Changes) -> Iterator[tuple[Table, SequenceColumn]]:
