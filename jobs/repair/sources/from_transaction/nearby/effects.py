@@ -71,6 +71,11 @@ class Effect:
         if changed or not new:
             self._add_title(before)
 
+    def wrote(self, root: int, values: Mapping[str, set[bytes | None]]) -> bool:
+        """Return whether it wrote all of these datums, which are given by column, to the table `root`."""
+        own = {one.name: datums for one, datums in self.values.items() if one.root == root}
+        return all(own.get(name) == datums for name, datums in values.items())
+
     def _add_title(self, row: Mapping[Field, bytes | None]) -> None:
         texts = {one.name: one for one in row if one.type_oid in TEXTS}
         for name in title_columns(tuple(texts)):
@@ -131,15 +136,20 @@ class Printer:
         written = _merged(effects)
         of_mistake = _merged(selected)
         found = NearbyValues(first_id)
+        listed = {}
         for one, datums in written.items():
             datum = next(iter(datums))
             text = self._text(one, datum) if datum else None
             if len(datums) == 1 and (datum is None or _is_plain(text)):
                 found.values[one.name] = text and short_title(text)
+                listed[one.name] = datums
             elif len(datums) == 1 and datums == of_mistake.get(one):
                 found.as_selected.append(one.name)
+                listed[one.name] = datums
         for effect in effects:
-            for one, datum in effect.titles[:1]:
+            # The title of another table's row would seem to be that of the row with these values.
+            titles = [(one, datum) for one, datum in effect.titles if effect.wrote(one.root, listed)]
+            for one, datum in titles[:1]:
                 title = readable_title(self._text(one, datum) or "")
                 if title and title not in found.titles and len(found.titles) < MAX_SAMPLES:
                     found.titles.append(title)
