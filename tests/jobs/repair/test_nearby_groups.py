@@ -173,10 +173,21 @@ def test_same_change_in_other_tenants_is_one_line_apart_from_their_normal_use(re
     ((line, ids),) = offers(unfolded(page)).items()
     assert line.startswith("3 more set plan to free")
     page = reader.press(page, add=",".join(ids))
-    assert ", and changes 14 rows of the same table in 7 other schemas." in text(page)
+    assert ", and restores 14 rows of the same table in 7 other schemas." in text(page)
     assert "related row" not in text(page)
     reader.apply(page)
     for number in range(8):
         assert shop.run(f"SELECT plan FROM t{number}.customers") == ["pro", "pro"]
     assert shop.run("SELECT sum(visits) FROM t6.customers") == [1]
     assert shop.run("SELECT plan FROM crm.customers") == ["free"]
+
+
+def test_title_beside_a_nearby_value_is_that_of_a_row_which_got_the_value(repairs):
+    shop = repairs.start("""
+        CREATE TABLE customers (id int PRIMARY KEY, name text, plan text, hits int);
+        CREATE TABLE products (id int PRIMARY KEY, name text, hits int);
+        INSERT INTO customers VALUES (1, 'Ada', 'pro', 0); INSERT INTO products VALUES (1, 'Lamp', 0)""")
+    mistake = shop.commit("UPDATE customers SET plan = 'free'; UPDATE products SET name = name")
+    shop.run("UPDATE customers SET hits = 2; UPDATE products SET hits = 135")
+    preview = repairs.repair(*each(mistake), "--preview")
+    assert 'set hits to 135 ("Lamp")' in repairs.call("job", "wait", str(preview.id)).out

@@ -229,6 +229,14 @@ def _namesakes(report: RepairReport, table: str) -> dict[str, int]:
     return found
 
 
+def _in_other_schemas(report: RepairReport, namesakes: dict[str, int], action: str) -> str:
+    """Describe the rows of the `namesakes`, with the subject's verb if that is true of them all."""
+    rows = sum(namesakes.values())
+    alike = sum(_planned(table, action) for table in report.tables if table.name in namesakes)
+    verb = VERBS[action][0].lower() if alike == rows else "changes"
+    return f"{verb} {pluralize(rows, 'row')} of the same table in {pluralize(len(namesakes), 'other schema')}"
+
+
 def _rest(report: RepairReport, subject: _Subject) -> str:
     """Return the end of the sentence. It counts other rows of the subject's table apart from the rest."""
     phrases = []
@@ -249,8 +257,7 @@ def _rest(report: RepairReport, subject: _Subject) -> str:
         if own:
             phrases.append(f"{verb.lower()} {pluralize(own, 'other row')} of {short_name(subject.table)}")
     if namesakes:
-        schemas = pluralize(len(namesakes), "other schema")
-        phrases.append(f"changes {pluralize(sum(namesakes.values()), 'row')} of the same table in {schemas}")
+        phrases.append(_in_other_schemas(report, namesakes, subject.action))
     if rows := sum(related.values()):
         is_alike = rows == related[subject.action] and subject.action != "update" and not phrases
         phrases.append(f"{'' if is_alike else 'changes '}{pluralize(rows, 'related row')}")
