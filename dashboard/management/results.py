@@ -71,7 +71,7 @@ def format_result(
     lines += [f"  note: {printable(note)}" for note in view.notes]
     lines += [f"  warning: {format_warning(message)}" for message in warnings[:MAX_WARNINGS]]
     if len(warnings) > MAX_WARNINGS:
-        lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings"]
+        lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings, which --json lists"]
     return "\n".join(lines)
 
 

@@ -118,6 +118,17 @@ def test_second_method_names_the_repair_after_which_a_row_was_deleted_again(make
     )
 
 
+def test_earlier_repair_of_several_tables_is_named_once(make_live):
+    live = make_live(FORUM)
+    tables = "--table=votes", "--table=posts"
+    live.run("DELETE FROM votes; DELETE FROM posts")
+    first = repair(live, *tables)
+    live.run("DELETE FROM votes; DELETE FROM posts")
+    warnings = warned(repair(live, *tables, "--until=now", "--preview"))
+    assert warnings.count(str(first.id)) == 1
+    assert "already repaired public.posts and public.votes" in warnings
+
+
 def test_referring_tables_that_cannot_be_compared_do_not_keep_the_others_out(make_live):
     live = make_live(
         f"{FORUM}; CREATE TABLE roles (user_id int REFERENCES users); INSERT INTO roles VALUES (1)"

@@ -124,6 +124,7 @@ def _unchecked_harms(
         )
     triggers = describe_triggers(session, [staged.live.table for staged in tables])
     with_triggers = []
+    repaired_by_job = defaultdict(list)
     for staged, counts in zip(tables, report.tables, strict=True):
         name = staged.live.name
         if staged.live.table in triggers and (counts.has_changes or counts.conflicts):
@@ -131,10 +132,12 @@ def _unchecked_harms(
         if not policy.trust_keys:
             yield from reused_keys.replacement_warnings(session, staged)
         if counts.has_changes and name in policy.repaired_before:
-            yield (
-                f"Job {policy.repaired_before[name]} has already repaired {name} for some of the same time. "
-                "Rows that were deleted or changed on purpose after that job are put back again."
-            )
+            repaired_by_job[policy.repaired_before[name]].append(name)
+    for job_id, names in repaired_by_job.items():
+        yield (
+            f"Job {job_id} has already repaired {format_names(names)} for some of the same time. "
+            "Rows that were deleted or changed on purpose after that job may be put back again."
+        )
     if with_triggers:
         yield TRIGGERS.format(join_names(with_triggers, len(with_triggers)))
     yield from trees.check_results(session, tables, report)
