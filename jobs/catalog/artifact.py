@@ -447,7 +447,8 @@ def mark_corrupt_on_error(stored: BackupFile, control: JobControl) -> Iterator[N
     try:
         yield
     except BackupFileCorrupt as error:
-        copy, message = stored.copy, str(error)
+        copy = stored.copy
+        message = str(error)
         if copy is not None:
             control.retry_on_outage(lambda: copies.mark_corrupt(copy.id, message))
         raise

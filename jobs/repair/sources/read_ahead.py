@@ -22,7 +22,7 @@ MIN_TABLES = 3  # Fewer are not worth starting a run that may have to be cut sho
 class ReadAhead:
     """A `ScriptSource` that also reads the next small tables of the selection, and keeps their rows.
 
-    A table is read ahead at most once. If its rows are not in memory after that, it gets a run of its own.
+    A table is read ahead at most once. If its rows are not in memory after that, pg_restore reads it again.
     """
 
     def __init__(self, scripts: ScriptSource, dump: DumpedTables) -> None:

@@ -53,8 +53,8 @@ KEEPS_BYTES = KEEPS_PREFIX | KEEPS_SUFFIX
 PAGE_KEY = struct.Struct("=QI")  # a file and a page's number, as a record has them
 PLAIN_CHANGE = struct.Struct("=24xBBH4x12sB")  # like `ONE_BLOCK`, with the `PAGE_KEY`
 SHORT = struct.Struct("=H")
-# The lengths of the prefix or suffix, or of both, and the size of the new row's header.
-ONE_KEPT, BOTH_KEPT = struct.Struct("=H4xB"), struct.Struct("=HH4xB")
+ONE_KEPT = struct.Struct("=H4xB")  # the length of the prefix or suffix, and the size of the new row's header
+BOTH_KEPT = struct.Struct("=HH4xB")  # the same with both lengths
 UPDATED = struct.Struct("=4xHxB4xH")  # the old row's number, flags, the new row's number
 DELETED = struct.Struct("=4xHxB")  # the row's number, flags
 INSERTED_COUNT = struct.Struct("=2xH")

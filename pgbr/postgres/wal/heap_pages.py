@@ -104,7 +104,8 @@ class PageStore:
             if page.image and isinstance(page.image, bytes):
                 page.image = self._write(page.image)
             if page.rows:
-                page.rows, page.spilled = {}, self._write(marshal.dumps(page.rows))
+                page.spilled = self._write(marshal.dumps(page.rows))
+                page.rows = {}
         self._files[-1].flush()
         self._held_bytes = 0
 
