@@ -212,7 +212,10 @@ class AzureStore(Store):
         self, prefix: str, include: str, convert: Callable[[Any], Any], marker: str | None, size: int
     ) -> tuple[tuple[Any, ...], str | None]:
         def fetch(client: ContainerClient) -> tuple[tuple[Any, ...], str | None]:
-            listing = client.list_blobs(prefix or None, [include], results_per_page=size)
+            # The library's default format, Arrow, is newer than the version of the API that pgbr uses.
+            listing = client.list_blobs(
+                prefix or None, [include], results_per_page=size, response_format="xml"
+            )
             pages: Any = listing.by_page(marker)
             found = tuple(map(convert, next(pages)))
             if not pages.container:  # Any XML document would otherwise pass for an empty container.
