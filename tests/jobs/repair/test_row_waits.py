@@ -12,6 +12,7 @@ from tests.servers import SUPERUSER
 from tests.waiting import until
 
 # The CHECK pauses the repair between the rows 1 and 6000, until the application waits for it.
+# Autovacuum is off, because it could remove the dead rows before the repair counts them.
 ORDERS = """
 CREATE FUNCTION slow(uid int) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
     IF uid = 5000 AND current_query() LIKE 'WITH step_written%' AND nextval('public.once') = 1 THEN
@@ -26,8 +27,10 @@ END $$;
 CREATE SEQUENCE once;
 CREATE TABLE orders (uid int PRIMARY KEY CHECK (slow(uid)), status text, visits int DEFAULT 0)
     PARTITION BY HASH (uid);
-CREATE TABLE orders_0 PARTITION OF orders FOR VALUES WITH (MODULUS 2, REMAINDER 0);
-CREATE TABLE orders_1 PARTITION OF orders FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+CREATE TABLE orders_0 PARTITION OF orders FOR VALUES WITH (MODULUS 2, REMAINDER 0)
+    WITH (autovacuum_enabled = off);
+CREATE TABLE orders_1 PARTITION OF orders FOR VALUES WITH (MODULUS 2, REMAINDER 1)
+    WITH (autovacuum_enabled = off);
 INSERT INTO orders SELECT n, 'paid ' || n FROM generate_series(1, 20000) n; ANALYZE orders
 """
 
