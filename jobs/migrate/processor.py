@@ -175,6 +175,7 @@ def _run_migration(
         prepare_target(lock, preflight, spec, directory, control.risks)
         loader = ArchiveLoader(contents, preflight.flags, request.mode, preflight.plan, lock, control, None)
         loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
+        loader.possible_failures = preflight.possible_failures
         pipe.attach(loader, preflight)
         transfer = Transfer(pipe, loader, preflight, request.restore.jobs)
         access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)

@@ -113,6 +113,8 @@ def apply_restore(
             target=loader.plan.target,
             grant_for_view=access.grant_for_view,
         )
+        if not loader.committed and not attempt.fixed_options:
+            loader.warnings += loader.possible_failures
         message, values = _with_advice(failure, attempt), _result_columns(loader) | failure.values
         if _is_target_gone(lock, spec):
             message += "" if TARGET_GONE in message else f" The target {TARGET_GONE}."

@@ -81,6 +81,7 @@ class ArchiveLoader:
     errors: int = 0
     first_errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    possible_failures: list[str] = field(default_factory=list)  # further warnings if the load fails
     committing: bool = False  # Once set, the load may be committed even if the job is stopped.
     committed: bool = False  # known to be committed
     list_file: Path | None = None

@@ -46,7 +46,7 @@ from jobs.restore.suspect_backup import check_suspect_backup
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.risks.found import FoundRisk
 from jobs.runtime.control import JobControl
-from jobs.runtime.finding import Finding, Forecast, Shortfall, Unchecked, record_risks
+from jobs.runtime.finding import Finding, Forecast, PossibleFailure, Shortfall, Unchecked, record_risks
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets, toolsets_for
 from jobs.runtime.risk_log import RiskLog
@@ -153,6 +153,10 @@ class PreflightResult:
     roles: RolePlan | None = None
     settings: SettingsPlan = field(default_factory=SettingsPlan)
     incomplete_tables: list[str] = field(default_factory=list)  # See `missing_rows_risks`.
+
+    @property
+    def possible_failures(self) -> list[str]:
+        return [_format_finding(one) for one in self.findings if isinstance(one, PossibleFailure)]
 
 
 def run_preflight(

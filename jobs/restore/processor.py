@@ -164,6 +164,7 @@ def prepare_restore(
     flags = replace(preflight.flags, clean=False, if_exists=False) if preflight.tables else preflight.flags
     loader = ArchiveLoader(contents, flags, request.mode, preflight.plan, lock, control, stored.size)
     loader.warnings = preflight.warnings + source.warnings
+    loader.possible_failures = preflight.possible_failures
     loader.list_file = preflight.list_file
     sequences = None
     if request.row.mode == "replace":  # The row of a refresh has a mode of its own.

@@ -57,6 +57,10 @@ class Forecast(Finding):
     """A finding that the job itself settles, and so does not repeat among its warnings."""
 
 
+class PossibleFailure(Forecast):
+    """A finding that the load may fail. If it does, the job repeats the finding and its advice."""
+
+
 class Shortfall(Finding):
     """A finding about a step that the job leaves to the user, so that it is unfinished."""
 

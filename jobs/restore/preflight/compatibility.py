@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from jobs.restore.preflight.manual_steps import check_manual_steps
 from jobs.restore.preflight.newer_versions import check_rejected_definitions
 from jobs.restore.preflight.superuser import check_archive, installed_extensions, skippable_extensions
-from jobs.runtime.finding import Finding, Forecast, LevelName
+from jobs.runtime.finding import Finding, LevelName, PossibleFailure
 from pgbr.postgres.client.errors import InvalidFlags, NoSuitableClient
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dumpfiles.archive.contents import Contents
@@ -121,7 +121,7 @@ def _check_dependencies(missing: Sequence[str], facts: TargetFacts, mode: str) -
     An existing database probably has most of them already, so it gets one combined warning.
     """
     if missing and mode == "existing":
-        yield Forecast(
+        yield PossibleFailure(
             "warn",
             "The selected objects depend on objects that are not selected",
             " ".join(missing),
@@ -178,7 +178,7 @@ def _check_excluded_tables(toc: Toc, scope: Toc, flags: RestoreFlags, mode: str)
     has_extensions = any(entry.kind == "EXTENSION" for entry in scope.entries)
     for name, tables in excluded_tables(scope).items():
         if missing := tables - restored:
-            yield Forecast(
+            yield PossibleFailure(
                 "warn" if has_extensions and not missing & dumped else failure_level(flags),
                 f'The publication "{name}" excludes tables that are not restored: '
                 f"{format_names(map(qualified_name, missing))}",
@@ -203,7 +203,7 @@ def _check_encoding(toc: Toc, facts: TargetFacts, mode: str) -> Iterator[Finding
     source = toc.database()
     if mode not in ("empty", "existing") or source is None or facts.encoding in ("UTF8", "", source.encoding):
         return
-    yield Forecast(
+    yield PossibleFailure(
         "warn",
         f'The dump is encoded in {source.encoding}, but the database "{facts.name}" uses {facts.encoding}',
         "The restore fails if the dump contains characters that the target cannot store.",
@@ -215,7 +215,7 @@ def _check_locks(needed: int, facts: TargetFacts) -> Iterator[Finding]:
     if needed <= facts.lock_budget:
         return
     surely = needed > lock_capacity(facts.lock_budget, facts.major)
-    yield Forecast(
+    yield PossibleFailure(
         "stop" if surely else "warn",
         f"A single transaction needs about {needed:,} locks, but the server is configured for "
         f"{facts.lock_budget:,}",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from jobs.runtime.finding import Finding, Forecast, Shortfall
+from jobs.runtime.finding import Finding, PossibleFailure, Shortfall
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.function_calls import (
     FunctionCalls,
@@ -77,7 +77,8 @@ def _finding(obstacles: Sequence[Obstacle], mode: str) -> Finding:
     if after:
         remedy += f" Finally, run: {' '.join(after)}"
     reasons = " ".join(obstacle.reason for obstacle in obstacles)
-    return Forecast("warn", f"The restore will probably fail on {format_names(objects)}", reasons, remedy)
+    title = f"The restore will probably fail on {format_names(objects)}"
+    return PossibleFailure("warn", title, reasons, remedy)
 
 
 def _unaccent(toc: Toc) -> Iterator[Obstacle]:

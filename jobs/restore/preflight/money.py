@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from jobs.restore.preflight.locales import INSTALL, ServerLocales
-from jobs.runtime.finding import Finding, Forecast, LevelName, Unchecked
+from jobs.runtime.finding import Finding, Forecast, LevelName, PossibleFailure, Unchecked
 from jobs.target.settings_plan import SettingsPlan
 from jobs.target.text_formats import DOLLARS, MONETARY, TextFormats, computing_settings, uses_money
 from pgbr.postgres.client.connection.session import Session
@@ -262,7 +262,7 @@ class FormatCheck:
                 f"{format_names(names)}.",
             )
         if self._converting_checks and self._server.fraction_digits(source) != 2:
-            yield Forecast(
+            yield PossibleFailure(
                 "warn",
                 f"Check constraints are tested with lc_monetary C, and the source has {source}",
                 "One that converts money to or from a number may reject valid rows.",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from jobs.runtime.finding import Finding, Forecast
+from jobs.runtime.finding import Finding, Forecast, PossibleFailure
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.inventory import Inventory
 from pgbr.postgres.introspect.target import TargetFacts
@@ -126,6 +126,6 @@ def _forecast(
     outcome = "their statements fail" if flags.accept_errors else "the restore fails"
     detail = f'Unless the provider allows the role "{facts.user}" to create them, {outcome}.'
     if skips.blocked:
-        yield Forecast("warn", title, f"{detail} {blocked_reason(skips)}", BLOCKED_ADVICE)
+        yield PossibleFailure("warn", title, f"{detail} {blocked_reason(skips)}", BLOCKED_ADVICE)
     else:
-        yield Forecast("warn", title, detail, SKIP_ADVICE)
+        yield PossibleFailure("warn", title, detail, SKIP_ADVICE)

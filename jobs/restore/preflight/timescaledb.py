@@ -14,7 +14,7 @@ from jobs.restore.extensions.timescaledb import (
 )
 from jobs.restore.extensions.usage import Source, Usage
 from jobs.restore.preflight.compatibility import failure_level
-from jobs.runtime.finding import Finding, Forecast
+from jobs.runtime.finding import Finding, PossibleFailure
 from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.util.text import format_names
@@ -68,7 +68,7 @@ def _check_server(source: Source, facts: TargetFacts, session: Session) -> Itera
             remedy="Add timescaledb to shared_preload_libraries, and restart the server.",
         )
     if not facts.superuser:
-        yield Forecast(
+        yield PossibleFailure(
             "warn",
             "Only a PostgreSQL superuser can restore a TimescaleDB database",
             f'Unless the provider allows the role "{facts.user}" to run timescaledb_pre_restore(), the '
@@ -84,7 +84,7 @@ def _check_version(
     level, reason = failure_level(source.flags), "Its catalog can be loaded only into the same version."
     if not version:
         used = installed or next((name for name, default in available.items() if default), "")
-        yield Forecast(
+        yield PossibleFailure(
             "warn",
             f"The restore fails unless the dump is from TimescaleDB {used}",
             "The version of an uploaded dump is known only once it is loaded.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from jobs.models import RestoreJob
 from tests import servers
 from tests.jobs.restore.cli import Cli, findings_text
 from tests.jobs.restore.cli import call as call
@@ -64,9 +65,11 @@ def test_advised_two_step_restore_works_when_a_function_makes_a_normal_restore_f
     server = servers.get(major)
     source, target = cli.target(statements, server), cli.target("", server)
     backup, advice = cli.backup(source), Advice.TWO_STEPS
-    said = [findings_text(cli.check(backup, target), "warn")]
-    assert f"The restore will probably fail on {name}." in said[0]
+    forecast = f"The restore will probably fail on {name}."
+    assert forecast in findings_text(cli.check(backup, target), "warn")
     cli.fails(backup, target)
+    said = RestoreJob.objects.get(status="failed").warnings
+    assert any(warning.startswith(forecast) for warning in said)
 
     restored = Place(server, target.name)
     cli.succeeds(backup, target, *advice.part("first", said).split())
