@@ -22,6 +22,8 @@ from pgbr.postgres.client.errors import PgToolsError
 TIMESCALEDB = Extension("timescaledb", "_timescaledb_catalog", "hypertable")
 CREATION, LOADING = TIMESCALEDB.creation, TIMESCALEDB.loading
 NAMES_VERSION = re.compile(rb"\bVERSION\b", re.IGNORECASE)
+# A function's message may quote a row, and is hidden. This one has only the version that the user needs.
+VERSION_MISMATCH = re.compile(r'catalog version mismatch, expected "[\w.-]+" seen "[\w.-]+"')
 
 # The preloaded library defines this setting, and every role may read it.
 IS_PRELOADED = "SELECT pg_catalog.current_setting('timescaledb.max_background_workers', true) IS NOT NULL"
@@ -103,7 +105,8 @@ class TimescaleScript:
         except psycopg.errors.InsufficientPrivilege as error:
             reason = f"{first_line(error)}. {PRIVILEGE_ADVICE}"
         except psycopg.errors.RaiseException as error:  # The only one is about the catalog's version.
-            reason = f"{first_line(error)}. {SAME_VERSION}"
+            mismatch = VERSION_MISMATCH.fullmatch(error.diag.message_primary or "")
+            reason = f"{mismatch[0] if mismatch else first_line(error)}. {SAME_VERSION}"
         else:
             return
         raise JobFailed(f"{label} failed: {reason}")  # A chained error would add general advice.

@@ -57,7 +57,7 @@ ABOUT_OBJECTS = re.compile(
     r"|(?:canceling statement|terminating connection) due to|deadlock detected|out of (?:shared )?memory"
     r"|multiple primary keys|functions in index|query would be affected|unrecognized configuration"
     r"|temporary file size|invalid (?:page in|memory alloc)|(?:missing|unexpected) chunk|compressed \w+ data"
-    r"|cache lookup|unsupported XML feature)\b.*"
+    r"|cache lookup|unsupported XML feature|user mapping not found for)\b.*"
     r"|(?:relation|table|column|index|sequence|(?:materialized )?view|schema|database|tablespace|role|type"
     r"|function|procedure|operator|constraint|(?:event )?trigger|policy|rule|extension|collation|language"
     r"|publication|subscription|server|foreign-data wrapper|large object|access method|text search)"
