@@ -38,6 +38,17 @@ def access_scripts(warnings: Iterable[str]) -> list[str]:
     return [text.partition("as an administrator:\n")[2] for text in reports]
 
 
+def with_setting_values(statements: str, source: Place) -> str:
+    """Fill in the values of the source's custom settings, which messages hide."""
+    with source.connect() as session:
+        settings = session.execute("SELECT unnest(setconfig) FROM pg_db_role_setting").fetchall()
+    for (setting,) in settings:
+        name, _, value = str(setting).partition("=")
+        start = f'SET "{name.replace(".", '"."')}" TO'
+        statements = statements.replace(f"{start} <its value>", f"{start} $${value}$$")
+    return statements
+
+
 def run_statements(target: Place, statements: str) -> None:
     """Run statements from a message as the superuser, after filling in the logins that it cannot know."""
     statements = re.sub(r"""("(\w+)" PASSWORD) '\.\.\.'""", r"\1 '\2'", statements)

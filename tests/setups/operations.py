@@ -19,7 +19,7 @@ from tests.dashboard.management.conftest import Call
 from tests.jobs.restore.conftest import Restores
 from tests.schedules.conftest import RARELY
 from tests.servers import SUPERUSER
-from tests.setups.advice import Advice, access_scripts, run_statements
+from tests.setups.advice import Advice, access_scripts, run_statements, with_setting_values
 from tests.setups.judges import Judge, Place
 from tests.setups.limits import without_reordered_grants
 from tests.setups.row import BASIC, REFRESHES, SQL, Operation, Setup
@@ -69,10 +69,12 @@ class Commands:
         queued = self.output(*command)
         return self._finish(queued["queue"], queued["id"])
 
-    def refresh(self, source: str, target: str, scrub: Path) -> list[str]:
-        """Add a schedule that refreshes `target`, run it once, and return the refresh's warnings."""
+    def add_refresh(self, source: str, target: str, scrub: Path) -> None:
         options = ["--cron", RARELY, "--refresh", target, "--refresh-sql", str(scrub), "--yes"]
         self.output("add_schedule", "nightly", "--database", source, *options)
+
+    def refresh(self) -> list[str]:
+        """Run the schedule once, and return its refresh's warnings."""
         self.job("run_schedule", "nightly")
         enqueue_due_refreshes()
         return list(self._finish("restore", str(Schedule.objects.get().refresh_id)).warnings)
@@ -215,7 +217,12 @@ class Operations:
 
     def _refresh(self, staging: Place) -> list[str]:
         role = SUPERUSER if self.setup.needs_superuser else refreshing_role(staging)
-        said = self.commands.refresh(self.reader, self.commands.register(staging, role), SQL / "scrub.sql")
+        self.commands.add_refresh(self.reader, self.commands.register(staging, role), SQL / "scrub.sql")
+        if self._operation in self.setup.access_stops:
+            with pytest.raises(Unfinished, match="schedule edit nightly --accept access-lost"):
+                self.commands.refresh()
+            self.commands.output("edit_schedule", "nightly", "--accept", "access-lost")
+        said = self.commands.refresh()
         staging.execute("DROP TABLE public.scrubbed")
         self._follow_advice(staging, said)
         return said
@@ -289,7 +296,7 @@ class Operations:
 
     def _follow_advice(self, target: Place, said: list[str]) -> None:
         for advice in self._advice:
-            run_statements(target, advice.part("after", said))
+            run_statements(target, with_setting_values(advice.part("after", said), self.source))
         for script in access_scripts(said):
             target.execute(script)
 

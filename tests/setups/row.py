@@ -78,6 +78,7 @@ class Setup:
     - `limits` has the operations after which definitions differ in a way that the manual states.
     - `access_warnings` has the operations that must report changed access. The statements are then run.
       In any other operation, such a report is a fault.
+    - `access_stops` has those of the refreshes among them that must stop until the loss is accepted.
     """
 
     name: str
@@ -100,6 +101,7 @@ class Setup:
     advice: Mapping[Advice, Set[Operation]] = field(default_factory=dict)
     limits: Mapping[Limit, Set[Operation]] = field(default_factory=dict)
     access_warnings: Set[Operation] = frozenset()
+    access_stops: Set[Operation] = frozenset()
 
     def __str__(self) -> str:
         return self.name

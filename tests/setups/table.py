@@ -298,6 +298,7 @@ EXTENSIONS = [
             Limit.PRODUCTION_GRANTS: {OUTDATED},
         },
         access_warnings={WORKING, OUTDATED},
+        access_stops={WORKING, OUTDATED},
         server_state=["cron.job"],
         gaps="cron",
         advice={Advice.INACTIVE_JOBS: ELSEWHERE},
@@ -320,6 +321,7 @@ EXTENSIONS = [
         managed_error="cannot create .* extension timescaledb",
         limits={Limit.DATABASE_OWNER: {EMPTY}},
         access_warnings={WORKING},
+        access_stops={WORKING},
         gaps="timescaledb|trigger public.metrics.route",
     ),
     Setup(
