@@ -22,6 +22,7 @@ Samples = Callable[[int], Source]
 # Matches warnings that the server emits while a script runs, such as that wal_level is insufficient for
 # publications.
 OF_SERVER = re.compile(r"^line \d+: WARNING: ")
+UNMATCHED_SEQUENCES = "Some sequences were not advanced, and may issue IDs again. No match in the other"
 
 
 @dataclass(frozen=True)
@@ -137,6 +138,7 @@ SOME = [
     Case(17, 17, {"format": "custom", "compress": "none"}, packed=".dump.zst", flags={"jobs": 1}),
     Case(17, 17, {"format": "directory", "compress": "none"}, packed="folder.tar.gz", flags=MANY),
     Case(17, 17, {"format": "plain", "compress": "none"}, packed=".sql.zst", mode="empty"),
+    Case(17, 17, {"format": "custom"}, mode="replace"),
     Case(14, 18, migration="staged"),
 ]
 
@@ -204,9 +206,10 @@ class Comparison:
         if row.status != "completed":
             return [], [], [f"{row.status}: {row.error}"]
         said = [str(warning) for warning in row.warnings if not OF_SERVER.search(str(warning))]
-        if case.mode == "replace":  # The job must name the table that `run` put in the target.
-            removed = f'Tables removed from "{name}" (1): public.old.'
-            said = [one for one in said if one != removed] if removed in said else [*said, f"no {removed}"]
+        if case.mode == "replace":  # The target that `run` made has one table, and no sequence.
+            for expected in (f'Tables removed from "{name}" (1): public.old.', UNMATCHED_SEQUENCES):
+                others = [one for one in said if not one.startswith(expected)]
+                said = others if others != said else [*said, f"no {expected}"]
         said += [f"left behind: {left}" for left in stray(server)]
         said += [f"left behind: {left}" for left in self.restores.backups.scratch()]
         rows, definitions = self._expected(case)
