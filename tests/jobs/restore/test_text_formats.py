@@ -203,7 +203,8 @@ def test_money_restores_without_the_source_locale_if_the_target_format_is_the_sa
 ) -> None:
     original = source(restores, localized, PRICES, "en_US.UTF-8")
     row, url = restore(restores, servers.get(17), restores.backups.take(original, {}))
-    assert row.warnings == []
+    (warning,) = row.warnings  # None is about money.
+    assert warning.startswith("Existing roles lack the source's settings: DateStyle of restorer")
     assert binary_values(url, "prices") == binary_values(original, "prices")
 
 
