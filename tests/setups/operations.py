@@ -279,6 +279,8 @@ class Operations:
         """Check and run a restore or migration, follow the advice that is expected, and judge the target."""
         if self.setup.provider:
             command += ("--preset", "managed")
+        if self.setup.drill_error and self.backup in command:
+            command += ("--accept", "failed-drill")
         said = self.commands.warnings(*command) if self._advice else []
         notes = [f"(The check said: {warning})" for warning in said]
         if unsaid := [one.name for one in self._advice if not one.find(said)]:
