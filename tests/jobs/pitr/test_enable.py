@@ -223,7 +223,8 @@ def test_enable_pitr_refuses_invalid_options_by_name_and_changes_nothing(
         ("--max-retained-wal", "much"),
     ):
         said = call("enable_pitr", "shop", option, value)
-        assert (said.code, f"{option}: " in said.err) == (2, True), said.err
+        assert said.code == 2
+        assert said.err.startswith((f"{option}: ", f"{option} is out of range"))
     for name in ("nothing", "a\0b", "\udcff"):
         assert call("enable_pitr", name).code == call("disable_pitr", name).code == 2
     assert PitrSettings.of(PitrServer.objects.get()) == PitrSettings.of(server)
@@ -302,7 +303,7 @@ def test_config_file_enables_pitr_without_connecting_and_prune_disables_it(
     server = PitrServer.objects.get(name="main", managed_by="pgbr.toml", max_retained_bytes=2 * 10**9)
     assert (server.system_identifier, slots(source), files_in(storage)) == ("", [], [])
     assert "No changes" in apply(text).out
-    exported = text.removeprefix(FILE).replace("max_", 'incremental_cron = "0 2 * * 1-6"\nmax_')
+    exported = text.removeprefix(FILE) + 'incremental_cron = "0 2 * * 1-6"\nkeep_days = 7\n'
     assert exported in call("export_config").out
 
     run(source, "ALTER ROLE app NOREPLICATION")

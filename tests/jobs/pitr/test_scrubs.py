@@ -94,7 +94,7 @@ def test_no_repair_or_recovery_brings_back_unscrubbed_rows(
     before = ("--at", (scrub.time - timedelta(microseconds=1)).isoformat(), "--table", "people", "--yes")
     repair = ("enqueue_repair", "staging", *before, "--column", "email")
     recover = ("enqueue_recovery", "staging", *before, "--mode", "existing", "--into", "staging")
-    named = ("--source-database", temporary)
+    named = ("--source-database", temporary, "--accept", "unknown-source")
     for arguments in (revert, (*repair, *named), (*recover, *named)):
         said = call(*arguments)
         assert "not be scrubbed" in (str(run_queued().error) if said.out else said.err)
