@@ -142,7 +142,7 @@ def test_storage_provider_preset_fills_in_settings_and_edit_storage_unsets_them(
         (f"add_storage x --provider wasabi {' '.join(BUCKET)}", "--region: "),
         (f"add_storage x --provider other {' '.join(BUCKET)}", "--endpoint: "),
         (f"add_storage x --provider r2 {' '.join(BUCKET)}", "--endpoint: "),
-        (f"add_storage x --provider aws {' '.join(BUCKET)} --max-parts {10**30}", "--max-parts: "),
+        (f"add_storage x --provider aws {' '.join(BUCKET)} --max-parts {10**30}", "--max-parts is out of"),
         (f"add_storage x --provider aws {' '.join(BUCKET)} --ca-file -", "Only one of"),
         (
             f"add_storage x --provider aws {' '.join(BUCKET)} --secret hunter2",

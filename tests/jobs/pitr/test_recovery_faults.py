@@ -119,7 +119,8 @@ def test_invalid_or_unconfirmed_recovery_requests_are_refused_without_queueing_a
     with pytest.raises(Forbidden):
         enqueue.enqueue_recovery(shop.order(now()), by=user)
 
-    checked = call(*COMMAND, "--at", end, "--source-database", "crm", "--check")
+    renamed = ("--source-database", "crm", "--accept", "unknown-source")
+    checked = call(*COMMAND, "--at", end, *renamed, "--check")
     assert checked.code == 0  # The unlogged table has no rows to lose.
     assert 'comes from "crm", but is written to "shop"' in checked.out
     assert not QueuedJob.objects.filter(queue="restore").exists()

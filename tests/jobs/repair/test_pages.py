@@ -151,7 +151,8 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
         assert "changed rows kept for Undo" in listed
     assert "viewed the sample rows of the repair preview of shop" in listed
     assert f"Repair preview: {name}" in text(client.get("/admin/"))
-    assert "has already applied this preview" in text(decide(client, page, "go", word=backed_up.name))
+    again = decide(client, page, "go", word=backed_up.name)
+    assert str(RestoreJob.objects.get(mode="repair").id) in again.url
 
     for step, word, ids in (
         ("Undo", backed_up.name, [1, 4, 5, 6]),

@@ -42,8 +42,9 @@ def keys(storage: Storage) -> set[str]:
 
 
 def test_encrypted_backups_in_azure_are_copied_pruned_imported_and_restored(
-    azurite: Azurite, backups: Backups, restores: Restores, make_source: MakeSource
+    azurite: Azurite, backups: Backups, restores: Restores, make_source: MakeSource, settings
 ) -> None:
+    settings.TRASH_DAYS = 0  # Otherwise the backup that the second run displaces waits in the trash.
     user, key = backups.user, age.generate_key()
     first, second = (
         Storage.objects.create(user=user, name=name, prefix=name, **azurite.columns()) for name in "ab"
