@@ -153,6 +153,8 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     assert f"Repair preview: {name}" in text(client.get("/admin/"))
     again = decide(client, page, "go", word=backed_up.name)
     assert str(RestoreJob.objects.get(mode="repair").id) in again.url
+    # Unlike the page's form, this one has queued no job yet.
+    assert "has already applied this preview" in text(decide(client, form, "go", word=backed_up.name))
 
     for step, word, ids in (
         ("Undo", backed_up.name, [1, 4, 5, 6]),
