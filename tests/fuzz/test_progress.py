@@ -13,6 +13,7 @@ from pgbr.postgres.dump.progress import LARGE_OBJECTS, MAX_SHARE, DumpProgress, 
 from pgbr.postgres.dumpfiles.archive.toc import parse_toc
 from pgbr.postgres.restore.error_parser import MAX_ERROR_CHARS, MAX_ERRORS_SHOWN, RestoreErrors
 from pgbr.postgres.restore.progress import RestoreProgress
+from pgbr.util.private_text import reveal
 from tests.fuzz.profile import examples
 from tests.pgbr.postgres.dumpfiles.archive import forge
 
@@ -82,6 +83,7 @@ def test_dump_progress_never_decreases_or_exceeds_its_cap_for_any_tool_output(
     st.dictionaries(st.integers(1, 12), sizes),
     steps,
 )
+@example([], None, {}, ["pg_restore: error: could not execute query: ERROR:  " + "x" * 10_000])
 def test_restore_progress_never_decreases_or_exceeds_its_cap_for_any_tool_output(
     kinds: list[str], total: int | None, stored: dict[int, int], said: list[str | int]
 ) -> None:
@@ -104,7 +106,7 @@ def test_restore_progress_never_decreases_or_exceeds_its_cap_for_any_tool_output
         assert shown <= share <= MAX_SHARE
         shown = share
     assert len(errors.first) <= MAX_ERRORS_SHOWN
-    assert all(len(text) <= MAX_ERROR_CHARS + 1 for text in errors.first)
+    assert all(len(reveal(text)) <= MAX_ERROR_CHARS + 1 for text in errors.first)
     assert len(errors.summary()) < 2 * MAX_ERROR_CHARS
 
 
