@@ -236,3 +236,15 @@ def test_renamed_label_of_an_enum_stops_only_a_repair_that_needs_its_column(make
     repair(live, "--table=docs", "--column=title", *period)
     assert live.ask("SELECT title || state FROM docs") == ["aopen"]
     assert 'the column "state" of public.docs' in failure(live, "--table=docs", *period).error
+
+
+@pytest.mark.parametrize("columns", ["", "code text"], ids=["never had one", "all dropped"])
+def test_period_refuses_a_table_without_a_column_to_compare(make_live, columns):
+    live = make_live(f"{SHOP}; CREATE TABLE marks ({columns}); INSERT INTO marks DEFAULT VALUES")
+    live.run("DELETE FROM parts; ALTER TABLE marks DROP COLUMN IF EXISTS code")
+
+    error = refusal(live, "--until=now", "--table", "parts", "marks")
+
+    assert "public.marks has no column that both states share" in error
+    repair(live, "--until=now", "--table", "parts")
+    assert live.ask("SELECT id FROM parts ORDER BY id") == [1, 2]

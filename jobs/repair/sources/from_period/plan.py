@@ -109,6 +109,11 @@ class _Planner:
         later_renamed = old_columns.renamed_in(later, live) if later else {}
         shared = self._shared_columns(live, old, with_names(later, later_renamed))
         plan.require_key_among(live, shared)
+        if not shared:
+            raise JobFailed(
+                f"{live.name} has no column that both states share, so its rows cannot be compared. "
+                "Select only the other tables."
+            )
         self.reverted[table.oid] = reverted = self._reverted_columns(live, old, shared)
         names = list(shared)
         if set(kinds) == {"updated"}:
