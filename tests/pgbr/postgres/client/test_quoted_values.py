@@ -77,11 +77,17 @@ def test_tool_log_keeps_only_the_lines_that_are_known_to_have_no_values():
         "permission denied for foreign table order-items",
         "compressed pglz data is corrupt",
         'extension "pg_cron" must be installed in schema "pg_catalog"',
+        'user mapping not found for "web"',
+        'user mapping not found for user "web", server "remote"',
     ],
 )
 def test_everyday_error_of_a_tool_stays_whole(message):
     line = f"pg_restore: error: could not execute query: ERROR:  {message}"
     assert mark_tool_log(line) == line
+
+
+def test_own_error_that_resembles_a_missing_user_mapping_loses_its_value():
+    assert "zzz" not in hide(mark_tool_log("pg_restore: error: ERROR:  user mapping not found for zzz"))
 
 
 @pytest.mark.parametrize(
