@@ -45,7 +45,8 @@ def format_result(
     if warnings is None:
         warnings = view.warnings
     if view.status != Status.COMPLETED:
-        return printable(f"{view.status}: {view.error or 'no reason was recorded'}")
+        reason = printable(f"{view.status}: {view.error or 'no reason was recorded'}")
+        return "\n".join([reason, *_format_warnings(warnings)])
     ending = "unfinished after" if view.unfinished else "completed in"
     lines = [f"{ending} {format_elapsed(view.started_at, view.completed_at)}"]
     if view.failed_statements:
@@ -69,10 +70,14 @@ def format_result(
             lines += [f"  anomaly: {printable(message)}"]
         lines += ["  If this is expected, click Acknowledge on the backup's page."]
     lines += [f"  note: {printable(note)}" for note in view.notes]
-    lines += [f"  warning: {format_warning(message)}" for message in warnings[:MAX_WARNINGS]]
+    return "\n".join([*lines, *_format_warnings(warnings)])
+
+
+def _format_warnings(warnings: Sequence[str]) -> list[str]:
+    lines = [f"  warning: {format_warning(message)}" for message in warnings[:MAX_WARNINGS]]
     if len(warnings) > MAX_WARNINGS:
         lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings, which --json lists"]
-    return "\n".join(lines)
+    return lines
 
 
 def format_warning(warning: str) -> str:

@@ -1,4 +1,4 @@
-"""The details that --wait prints for a completed job."""
+"""The details that --wait prints for a job that has ended."""
 
 from __future__ import annotations
 
@@ -39,6 +39,15 @@ def test_migration_result_output_shows_the_transfer_method_from_the_log(
     assert result.splitlines()[-1].startswith(last)
     assert rerun_job.Command().format_result(listing.find_job(user, row.id)) == result
     assert "\x1b" not in result
+
+
+@pytest.mark.parametrize("status", ["failed", "cancelled"])
+def test_result_of_an_unsuccessful_job_has_its_warnings(user: User, status: str) -> None:
+    row = RestoreJob.objects.create(
+        user=user, status=status, completed_at=timezone.now(), error="Stopped.", warnings=["Use two steps."]
+    )
+    lines = format_result(listing.find_job(user, row.id)).splitlines()
+    assert lines == [f"{status}: Stopped.", "  warning: Use two steps."]
 
 
 def test_backup_result_output_shows_the_anomaly_without_control_characters(user: User) -> None:
