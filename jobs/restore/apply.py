@@ -113,7 +113,8 @@ def apply_restore(
             target=loader.plan.target,
             grant_for_view=access.grant_for_view,
         )
-        if not loader.committed and not attempt.fixed_options:
+        was_rejected = any(map(_server_facts, exception_chain(failure)))
+        if was_rejected and not loader.committed and not attempt.fixed_options:
             loader.warnings += loader.possible_failures
         message, values = _with_advice(failure, attempt), _result_columns(loader) | failure.values
         if _is_target_gone(lock, spec):
@@ -192,13 +193,21 @@ def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
     for error in exception_chain(failure):
         if isinstance(error, UserSqlFailed | ScratchFull | OSError | StoreError):  # No server is to blame.
             return str(failure)
-        if isinstance(error, LoadFailed):
-            return with_restore_hint(str(failure), attempt, error.facts, error.cause)
-        if isinstance(error, ScriptFailed) and facts_of(error.args[0]).sqlstate:
-            return with_restore_hint(str(failure), attempt, facts_of(error.args[0]))
-        if isinstance(error, psycopg.Error) and error.sqlstate:
-            return with_restore_hint(str(failure), attempt, ErrorFacts.from_error(error))
+        if facts := _server_facts(error):
+            cause = error.cause if isinstance(error, LoadFailed) else None
+            return with_restore_hint(str(failure), attempt, facts, cause)
     return with_restore_hint(str(failure), attempt)
+
+
+def _server_facts(error: BaseException) -> ErrorFacts | None:
+    """Return the facts of an exception that reports a failed statement."""
+    if isinstance(error, LoadFailed):
+        return error.facts
+    if isinstance(error, ScriptFailed) and facts_of(error.args[0]).sqlstate:
+        return facts_of(error.args[0])
+    if isinstance(error, psycopg.Error) and error.sqlstate:
+        return ErrorFacts.from_error(error)
+    return None
 
 
 def _load_and_promote(

@@ -58,7 +58,8 @@ def check_manual_steps(toc: Toc, flags: RestoreFlags, target_major: int, mode: s
             reason = "Refreshing a materialized view connects to its foreign tables."
             obstacles.append(Obstacle([*map(describe_entry, views)], reason, statements))
     if obstacles:
-        yield _finding(obstacles, mode)
+        # `--clean` of the definitions alone cannot drop a table that a foreign key refers to.
+        yield _finding(obstacles, "new --as NAME" if flags.for_mode(mode).clean else mode)
 
 
 def _finding(obstacles: Sequence[Obstacle], mode: str) -> Finding:
@@ -72,7 +73,8 @@ def _finding(obstacles: Sequence[Obstacle], mode: str) -> Finding:
     remedy = (
         "Restore in two steps, between which the tables have no rows. "
         f"First use `--mode {mode} --section pre-data`, and run in the restored database: {' '.join(before)} "
-        "Then restore into that database with `--mode existing --section data --section post-data`."
+        "Then restore the same backup or the same exact time into that database with "
+        "`--mode existing --section data --section post-data`."
     )
     if after:
         remedy += f" Finally, run: {' '.join(after)}"

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+from pathlib import Path
+
 import pytest
 
 from jobs.models import RestoreJob
@@ -77,6 +80,31 @@ def test_advised_two_step_restore_works_when_a_function_makes_a_normal_restore_f
     cli.succeeds(backup, target, *advice.part("second", said).split())
     run_statements(restored, advice.part("after", said))
     assert Judge(Place(server, source.name), []).faults(restored) == []
+
+
+def test_advice_for_a_restore_with_clean_works_despite_foreign_keys(cli: Cli) -> None:
+    keys = "CREATE TABLE z (id int PRIMARY KEY); CREATE TABLE y (z int REFERENCES z)"
+    source, target = (cli.target(LOOKUP.format(kinds="kinds") + keys) for _ in range(2))
+    backup, advice, name = cli.backup(source), Advice.TWO_STEPS, cli.new_name(target)
+    cli.fails(backup, target, "--mode", "existing", "--clean")
+    said = RestoreJob.objects.get(status="failed").warnings
+
+    cli.succeeds(backup, target, *shlex.split(advice.part("first", said).replace("NAME", shlex.quote(name))))
+    run_statements(Place(target.server, name), advice.part("between", said))
+    cli.succeeds(backup, target, "--as", name, *advice.part("second", said).split())
+    assert target.rows(name) == source.rows()
+
+
+def test_damaged_backup_gets_no_advice_to_restore_in_two_steps(cli: Cli) -> None:
+    source = cli.target(LOOKUP.format(kinds="kinds") + 'DELETE FROM "My items"')
+    target, backup = cli.target("CREATE TABLE live AS SELECT 1 AS n"), cli.backup(source)
+    (path,) = cli.restores.backups.root.rglob(Path(backup.storage_key).name)
+    content = bytearray(path.read_bytes())
+    content[-2000] ^= 255
+    path.write_bytes(content)
+
+    assert "checksum" in cli.fails(backup, target, "--mode", "replace")
+    assert Advice.TWO_STEPS.find(RestoreJob.objects.get(status="failed").warnings) == []
 
 
 def test_a_user_mapping_that_the_role_could_not_read_is_reported(cli: Cli) -> None:
