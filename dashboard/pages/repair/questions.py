@@ -41,7 +41,7 @@ class ValueLine:
     If it has a `part`, they are those of that key or line.
     """
 
-    title: str
+    row: Sample
     column: str
     values: list[Excerpt]
     part: str = ""
@@ -82,9 +82,9 @@ class Question:
                 parts = [part for part in sample.parts_of(name) if part.was_changed_again]
                 for part in parts[:MAX_ROWS]:
                     values = _excerpts([part.old, part.written, part.current])
-                    lines.append(ValueLine(sample.label, name, values, part.name))
+                    lines.append(ValueLine(sample, name, values, part.name))
                 if name in sample.columns and not parts:
-                    lines.append(ValueLine(sample.label, name, _three_values(sample, name)))
+                    lines.append(ValueLine(sample, name, _three_values(sample, name)))
         return lines
 
 

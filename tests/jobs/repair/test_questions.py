@@ -75,6 +75,16 @@ def test_question_shows_three_values_and_only_an_answer_lets_the_repair_leave_it
 
 
 @pytest.mark.slow
+def test_question_shows_the_key_of_a_row_that_has_only_the_title_of_its_parent(reader):
+    shop = reader.repairs.start(f"""{SHOP};
+        CREATE TABLE orders (id int PRIMARY KEY, product int REFERENCES products, total int);
+        INSERT INTO orders VALUES (7, 1, 10), (8, 1, 10)""")
+    mistake = shop.commit("UPDATE orders SET total = 0")
+    shop.run("UPDATE orders SET total = 5 WHERE id = 8")
+    assert "Anvil id 8 10 0 5" in plain(questions(reader.preview(mistake))["total"])
+
+
+@pytest.mark.slow
 def test_restoring_and_adjusting_are_previewed_and_leave_the_rows_of_a_third_question_open(reader):
     page = preview_after(
         reader,

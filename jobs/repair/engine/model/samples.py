@@ -70,6 +70,11 @@ class Sample:
         return " ".join(value for value in key_values if value)
 
     @property
+    def named_key(self) -> str:
+        """The key with its columns, such as "id 9, region eu"."""
+        return ", ".join(f"{name} {self.value(name)}" for name in self.key)
+
+    @property
     def stays(self) -> bool:
         """Whether it is an inserted row that stays beside those which come back."""
         return self.action == "none" and self.old is None
@@ -112,7 +117,7 @@ class Blocker:
         """Return a phrase such as '"Ann" (id 9) of public.users'."""
         names = []
         for sample in self.samples:
-            key = ", ".join(f"{name} {sample.value(name)}" for name in sample.key)
+            key = sample.named_key
             names.append(f'"{sample.title}" ({key})'.removesuffix(" ()") if sample.title else key or "a row")
         if more := self.rows - len(names):
             names.append(f"{more:,} more")
