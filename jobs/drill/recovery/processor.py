@@ -109,7 +109,8 @@ def _yielding_to_recoveries(job: Job, server: PitrServer, control: JobControl) -
                     yielded.set()
                     control.stop(Stop.SHUTDOWN)
 
-    behind = HandBack("Queued behind a recovery, repair or history of this server.", YIELD_SECONDS)
+    reason = "Postponed by a minute, because a recovery, repair or history of this server came first."
+    behind = HandBack(reason, YIELD_SECONDS)
     if job.payload.get("scheduled"):
         if control.retry_on_outage(recoveries.exists):
             raise behind

@@ -199,7 +199,7 @@ def held_drill(transactional_db, server, monkeypatch):
 def test_running_automatic_drill_is_requeued_when_a_recovery_is_waiting(server, held_drill):
     enqueue(Queue.RESTORE, server.user_id, {"mode": "new", "pitr_server_id": str(server.pk)})
     queued = QueuedJob.objects.filter(id=held_drill.id, status="pending")
-    assert "behind a recovery" in until(queued.first, "the drill is queued again").last_error
+    assert "because a recovery" in until(queued.first, "the drill is queued again").last_error
     assert RestoreJob.objects.get(id=held_drill.id).proof is None
 
 
