@@ -123,9 +123,9 @@ def test_each_row_ends_as_after_one_revert_at_a_time_or_is_a_conflict(repairs, s
         )
         rows = f"SELECT to_jsonb(t) FROM {table} t ORDER BY id"
         before = shop.run(rows)
-        job = repairs.attempt(
-            f"--apply={preview.id}", f"--table={table}", "--skip-conflicts", *options.arguments()
-        )
+        # A selection can bring a row back under its old key, and leave it under the new one too.
+        accepted = ["--skip-conflicts", "--accept=likely-duplicates"]
+        job = repairs.attempt(f"--apply={preview.id}", f"--table={table}", *accepted, *options.arguments())
         assert job.status == "completed" or "No table in these changes" in job.error, job.error
         found, counted = judge(log, xids, options, before, shop.run(rows), keys_of_conflicts(job))
         faults += found
