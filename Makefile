@@ -223,8 +223,10 @@ drills: setup-dev
 recoveries: setup-dev
 	RECOVERY_DRAWS=100 $(PY) -m pytest tests/jobs/pitr/test_drawn_recoveries.py -rx -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)
 
+# The drawn reverts are five long tests. Among hundreds of short ones, they would all go to one process.
 repairs: setup-dev
-	REPAIR_DRAWS=500 KEY_DRAWS=300 AUDITED_BATCHES=30 BOTH_WAYS=30 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_both_ways.py tests/jobs/repair/test_drawn_keys.py tests/jobs/repair/test_drawn_merges.py tests/jobs/repair/test_drawn_reverts.py tests/jobs/repair/test_unlocked.py tests/jobs/repair/test_unlocked_updates.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
+	REPAIR_DRAWS=500 KEY_DRAWS=300 AUDITED_BATCHES=30 BOTH_WAYS=30 $(PY) -m pytest tests/jobs/repair/audited tests/jobs/repair/test_both_ways.py tests/jobs/repair/test_drawn_keys.py tests/jobs/repair/test_drawn_merges.py tests/jobs/repair/test_unlocked.py tests/jobs/repair/test_unlocked_updates.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
+	REPAIR_DRAWS=500 $(PY) -m pytest tests/jobs/repair/test_drawn_reverts.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
 	SHARE_POOLS=1 REPAIR_DRAWS=100 $(PY) -m pytest tests/jobs/repair/test_drawn_reverts.py -n 5 --dist load $(PYTEST_ARGS)
 	FORCE_REPLAY=1 $(PY) -m pytest $(addprefix tests/jobs/repair/,audited test_reissued_keys.py test_sequences.py test_set_rule.py) -n 2 $(PYTEST_ARGS)
 
