@@ -39,7 +39,8 @@ KINDS = [
     *(TRANSACTION, TRANSACTION, TRANSACTION, SET, SET, SET, DUMPS, DUMPS, DUMP, TIME),
 ]
 
-# The model predicts the rows of a user who accepts these, and who allows duplicates.
+# The model predicts the rows of a user who accepts these, and who allows duplicates. It does not know
+# bookkeeping columns, which test_bookkeeping.py covers, so a later write to bookings.version is a conflict.
 ACCEPTED = ("last-copies", "skipped-triggers")
 
 
@@ -269,7 +270,7 @@ class Case:
 
     def _run(self, order: RepairOrder) -> None:
         with self.column.renamed():
-            policy = replace(order.policy, allow_duplicates=True)
+            policy = replace(order.policy, allow_duplicates=True, keep_bookkeeping=False)
             enqueue_repair(replace(order, policy=policy, accept=ACCEPTED), by=self.shop.user)
             self.row = run_queued()
 
