@@ -123,7 +123,8 @@ def test_random_mistakes_are_reverted_undone_and_redone_as_the_model_predicts(
     print(f"\nPostgreSQL {major}, {len(seeds)} cases: {dict(sorted(outcomes.items()))}")
     assert not outcomes["mismatch"]
     transactions = [seed for seed in seeds if kind_of(seed) == TRANSACTION]
-    assert outcomes[f"{TRANSACTION} exact"] >= 0.5 * len(transactions) or not DRAWS
+    if len(seeds) >= 100:  # This checks the mix of the drawn cases, which a few of them cannot show.
+        assert outcomes[f"{TRANSACTION} exact"] >= 0.5 * len(transactions)
 
 
 def test_model_adjusts_a_number_without_rounding_the_difference():
