@@ -21,7 +21,7 @@
 #   make soak         Check for memory growth at one backup per second (SECONDS=1800)
 #   make drills       Run drills of 100 valid backups across versions, formats and options (10 minutes)
 #   make recoveries   Recover 100 servers with drawn settings, and compare the binary values (10 minutes)
-#   make repairs      Revert 500 random mistakes, and compare them with a model (up to 40 minutes)
+#   make repairs      Revert 500 random mistakes, and compare them with a model (90 minutes)
 #   make accidents    Repair realistic accidents under writes, and compare with a twin database (30 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
 #   make test-major   Run the set-ups, recoveries and reverts on one PostgreSQL version (MAJOR=19)
