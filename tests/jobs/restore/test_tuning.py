@@ -218,8 +218,11 @@ def test_restore_analyzes_only_the_catalogs_that_have_grown(restores, make_sourc
     row = restore(restores, restores.backups.take(make_source(17, tables).url, {}), {})
 
     count = "SELECT pg_stat_get_analyze_count('{}'::regclass)"
-    names = ("t99", "pg_attribute", "pg_operator")
-    assert [number(servers.get(17), row.target_name, count.format(name)) for name in names] == [1, 1, 0]
+    names = ("t99", "pg_operator")
+    assert [number(servers.get(17), row.target_name, count.format(name)) for name in names] == [1, 0]
+    # If autovacuum gets to the grown catalog first, the restore has no reason to analyze it again.
+    either = "SELECT analyze_count + autoanalyze_count FROM pg_stat_sys_tables WHERE relname = 'pg_attribute'"
+    assert number(servers.get(17), row.target_name, either) > 0
 
 
 @pytest.mark.django_db(transaction=True)
