@@ -16,11 +16,14 @@ SPLIT_BY_FUNCTION = [
     "tests/jobs/pitr/test_incremental_ledger.py",
     "tests/jobs/repair/accidents/test_accidents.py",
 ]
+SPLIT_BY_CASE = ["tests/jobs/repair/test_drawn_drops.py"]  # One function alone would take that long.
 
 
 def group(node_id: str) -> str:
-    """Return the folder, file or function whose tests run in the same process as this test."""
+    """Return the folder, file, function or case whose tests run in the same process as this test."""
     file = node_id.partition("::")[0]
+    if file in SPLIT_BY_CASE:
+        return node_id
     if file in SPLIT_BY_FUNCTION:
         return node_id.partition("[")[0]
     return next((folder for folder in SHARED_FIXTURES if file.startswith(f"{folder}/")), file)
