@@ -13,7 +13,7 @@ from tests.selection.nearness import Sources, nearest_first
 
 # What .ci/run needs besides the tests: installing, collecting, the checks and the chaos run.
 OTHER_STEPS_MINUTES = 12
-MINUTES = {"changed": 15, "merge": 45 - OTHER_STEPS_MINUTES}
+MINUTES = {"changed": 15, "merge": 50 - OTHER_STEPS_MINUTES}
 EXTRA_MINUTES_FOR_EDITED_TESTS = 20
 # Edited tests leave this share of the budget to the others, which are the ones that find regressions.
 RESERVED_SHARE = 0.2
