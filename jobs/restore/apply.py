@@ -113,9 +113,8 @@ def apply_restore(
             target=loader.plan.target,
             grant_for_view=access.grant_for_view,
         )
-        was_rejected = any(map(_server_facts, exception_chain(failure)))
-        if was_rejected and not loader.committed and not attempt.fixed_options:
-            loader.warnings += loader.possible_failures
+        if _was_rejected(failure) and not loader.committed and not attempt.fixed_options:
+            loader.warnings[:0] = loader.possible_failures  # A terminal lists only the first warnings.
         message, values = _with_advice(failure, attempt), _result_columns(loader) | failure.values
         if _is_target_gone(lock, spec):
             message += "" if TARGET_GONE in message else f" The target {TARGET_GONE}."
@@ -197,6 +196,11 @@ def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
             cause = error.cause if isinstance(error, LoadFailed) else None
             return with_restore_hint(str(failure), attempt, facts, cause)
     return with_restore_hint(str(failure), attempt)
+
+
+def _was_rejected(failure: JobFailed) -> bool:
+    """Return whether the server refused a statement. pg_restore's own errors have empty facts."""
+    return any(facts and facts.message for facts in map(_server_facts, exception_chain(failure)))
 
 
 def _server_facts(error: BaseException) -> ErrorFacts | None:

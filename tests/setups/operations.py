@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from pathlib import Path
@@ -316,11 +317,11 @@ class Operations:
         return faults and faults + [f"(pgbr said: {warning})" for warning in said]
 
     def _load_in_two_steps(self, target: Place, command: tuple[str, ...], said: list[str]) -> None:
-        said += self._run(*command, *Advice.TWO_STEPS.part("first", said).split())
+        said += self._run(*command, *shlex.split(Advice.TWO_STEPS.part("first", said)))
         run_statements(target, Advice.TWO_STEPS.part("between", said))
         if self._operation is Operation.PARALLEL_MIGRATION:
             command += ("--staged",)  # Without it, the command is refused and asks for it.
-        said += self._run(*command, *Advice.TWO_STEPS.part("second", said).split())
+        said += self._run(*command, *shlex.split(Advice.TWO_STEPS.part("second", said)))
 
     def _run(self, *command: str) -> list[str]:
         row = self.commands.job(*command, "--yes")

@@ -106,7 +106,7 @@ def check_contents(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str)
     yield from _check_extensions(selection.toc, facts, flags, mode)
     scope = candidate_scope(toc, flags, mode) if flags.skip_superuser_objects else selection.toc
     yield from check_archive(scope, facts, flags, mode)
-    yield from check_manual_steps(selection.toc, flags, facts.major, mode)
+    yield from check_manual_steps(selection.toc, flags, facts, mode)
     yield from check_rejected_definitions(selection.toc, facts.major, failure_level(flags))
     yield from _check_excluded_tables(toc, selection.toc, flags, mode)
     yield from _check_tablespaces(selection.toc, facts, flags)

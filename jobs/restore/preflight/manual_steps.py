@@ -5,6 +5,7 @@ The remedy is always to restore the definitions first, and to run statements bef
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -19,6 +20,7 @@ from pgbr.postgres.dumpfiles.archive.function_calls import (
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
 from pgbr.postgres.dumpfiles.archive.select import describe_entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, pluralize, quote_identifier
 
@@ -37,12 +39,12 @@ class Obstacle:
     after: Sequence[str] = ()
 
 
-def check_manual_steps(toc: Toc, flags: RestoreFlags, target_major: int, mode: str) -> Iterator[Finding]:
+def check_manual_steps(toc: Toc, flags: RestoreFlags, facts: TargetFacts, mode: str) -> Iterator[Finding]:
     """Check the selected entries. These are only warnings, because function bodies are not really parsed."""
     if not flags.restores_all_sections:
         return
     calls = FunctionCalls(toc)
-    obstacles = [*_unaccent(toc), *_search_path(toc, calls, target_major), *_lookups(toc, calls)]
+    obstacles = [*_unaccent(toc), *_search_path(toc, calls, facts.major), *_lookups(toc, calls)]
     mappings = [one for one in toc.entries if _is_mapping_without_login(one)]
     if mappings:
         statements = [_alter(one, "OPTIONS (ADD user 'USER', ADD password 'PASSWORD')") for one in mappings]
@@ -57,12 +59,17 @@ def check_manual_steps(toc: Toc, flags: RestoreFlags, target_major: int, mode: s
         if views:
             reason = "Refreshing a materialized view connects to its foreign tables."
             obstacles.append(Obstacle([*map(describe_entry, views)], reason, statements))
-    if obstacles:
+    if not obstacles:
+        return
+    if flags.for_mode(mode).clean:
         # `--clean` of the definitions alone cannot drop a table that a foreign key refers to.
-        yield _finding(obstacles, "new --as NAME" if flags.for_mode(mode).clean else mode)
+        yield _finding(obstacles, "new", "NAME")
+    else:
+        yield _finding(obstacles, mode, shlex.quote(facts.name))
 
 
-def _finding(obstacles: Sequence[Obstacle], mode: str) -> Finding:
+def _finding(obstacles: Sequence[Obstacle], mode: str, database: str) -> Finding:
+    """Return the advice. Each step names the database, because it would default to the registered one."""
     objects: set[str] = set()
     before: list[str] = []
     after: list[str] = []
@@ -72,9 +79,10 @@ def _finding(obstacles: Sequence[Obstacle], mode: str) -> Finding:
         after += obstacle.after
     remedy = (
         "Restore in two steps, between which the tables have no rows. "
-        f"First use `--mode {mode} --section pre-data`, and run in the restored database: {' '.join(before)} "
-        "Then restore the same backup or the same exact time into that database with "
-        "`--mode existing --section data --section post-data`."
+        f"First use `--mode {mode} --as {database} --section pre-data`, "
+        f"and run in the restored database: {' '.join(before)} "
+        "Then load the rest from the same source, and not from a newer backup or time, with "
+        f"`--mode existing --as {database} --section data --section post-data`."
     )
     if after:
         remedy += f" Finally, run: {' '.join(after)}"

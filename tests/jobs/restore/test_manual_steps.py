@@ -75,24 +75,29 @@ def test_advised_two_step_restore_works_when_a_function_makes_a_normal_restore_f
     assert any(warning.startswith(forecast) for warning in said)
 
     restored = Place(server, target.name)
-    cli.succeeds(backup, target, *advice.part("first", said).split())
+    cli.succeeds(backup, target, *shlex.split(advice.part("first", said)))
     run_statements(restored, advice.part("between", said))
-    cli.succeeds(backup, target, *advice.part("second", said).split())
+    cli.succeeds(backup, target, *shlex.split(advice.part("second", said)))
     run_statements(restored, advice.part("after", said))
     assert Judge(Place(server, source.name), []).faults(restored) == []
 
 
-def test_advice_for_a_restore_with_clean_works_despite_foreign_keys(cli: Cli) -> None:
+@pytest.mark.parametrize("options", ["--mode existing --clean", "--mode new --as NAME"])
+def test_both_advised_steps_write_to_the_new_database_and_leave_the_target_alone(cli, options):
     keys = "CREATE TABLE z (id int PRIMARY KEY); CREATE TABLE y (z int REFERENCES z)"
     source, target = (cli.target(LOOKUP.format(kinds="kinds") + keys) for _ in range(2))
     backup, advice, name = cli.backup(source), Advice.TWO_STEPS, cli.new_name(target)
-    cli.fails(backup, target, "--mode", "existing", "--clean")
+
+    def typed(text):
+        return shlex.split(text.replace("NAME", shlex.quote(name)))
+
+    cli.fails(backup, target, *typed(options))
     said = RestoreJob.objects.get(status="failed").warnings
 
-    cli.succeeds(backup, target, *shlex.split(advice.part("first", said).replace("NAME", shlex.quote(name))))
+    cli.succeeds(backup, target, *typed(advice.part("first", said)))
     run_statements(Place(target.server, name), advice.part("between", said))
-    cli.succeeds(backup, target, "--as", name, *advice.part("second", said).split())
-    assert target.rows(name) == source.rows()
+    cli.succeeds(backup, target, *typed(advice.part("second", said)))
+    assert target.rows(name) == target.rows() == source.rows()
 
 
 def test_damaged_backup_gets_no_advice_to_restore_in_two_steps(cli: Cli) -> None:
@@ -104,6 +109,19 @@ def test_damaged_backup_gets_no_advice_to_restore_in_two_steps(cli: Cli) -> None
     path.write_bytes(content)
 
     assert "checksum" in cli.fails(backup, target, "--mode", "replace")
+    assert Advice.TWO_STEPS.find(RestoreJob.objects.get(status="failed").warnings) == []
+
+
+def test_damaged_upload_gets_no_advice_to_restore_in_two_steps(cli):
+    filler = "CREATE TABLE big AS SELECT md5(n::text) FROM generate_series(1, 100000) n"
+    source = cli.target(LOOKUP.format(kinds="kinds") + f'DELETE FROM "My items"; {filler}')
+    target, path = cli.target("CREATE TABLE live AS SELECT 1 AS n"), cli.dump(source, "-Fc")
+    content = bytearray(path.read_bytes())
+    start = len(content) // 4
+    content[start : start + 512] = bytes(512)
+    path.write_bytes(content)
+
+    assert "corrupt or truncated" in cli.fails(path, target, "--mode", "replace")
     assert Advice.TWO_STEPS.find(RestoreJob.objects.get(status="failed").warnings) == []
 
 
