@@ -70,6 +70,8 @@ _OWN_LINE = re.compile(r"(?:pg_[a-z]+|psql|pgbr):|(?:LOG|FATAL|PANIC):  ")
 _SERVER_MESSAGE = re.compile(rf"(?<!\S)({SEVERITY})")
 _LABEL = re.compile(r"(?:DETAIL|HINT|CONTEXT|QUERY|STATEMENT|Command was): +")
 _COPY_PLACE = re.compile(r"COPY [^\s,]+, line \d+(?:, column [^\s:]+)?:?")
+# A tool prints no SQLSTATE or source file. Only this later line tells a function's message from the server's.
+RAISED = re.compile(r"CONTEXT: +PL/pgSQL function .* at RAISE")
 _OMITTED = re.compile(r"… \w+ lines omitted …")
 
 
@@ -103,14 +105,19 @@ def mark_tool_log(log: str) -> str:
 
     A value or a statement can have many lines, so a message continues until the tool writes its own name.
     """
-    lines = []
+    lines: list[str] = []
     in_message = details_are_public = False
+    public_from = None  # the index of the current message, if it was left unmarked
     for line in log.split("\n"):
+        if public_from is not None and RAISED.match(line):
+            lines[public_from:] = map(_mark_after_label, lines[public_from:])
+            public_from = None
         if _OMITTED.fullmatch(line):  # The next line may be in the middle of a message.
             in_message, details_are_public = True, False
         elif _OWN_LINE.match(line) or not (in_message or _LABEL.match(line)):
             in_message = bool(_SERVER_MESSAGE.search(line))
             details_are_public = has_public_details(line) or line.startswith(SERVER_SEVERITIES)
+            public_from = len(lines) if in_message and details_are_public else None
             line = mark_tool_line(line)
         elif not (details_are_public and line.startswith(("DETAIL:", "HINT:"))):
             in_message, details_are_public = True, False
@@ -168,6 +175,13 @@ def _mark_after_known_start(message: str) -> tuple[str, str]:
         if known := re.match(f"(?:{pattern})(?: |$)", message):
             return known[0] + private(message[known.end() :]), sqlstate
     return private(message), ""
+
+
+def _mark_after_label(line: str) -> str:
+    """Mark a line of a tool's log, except for its label or everything up to the message's severity."""
+    found = _LABEL.match(line) or _SERVER_MESSAGE.search(line)
+    start = found.end() if found else 0
+    return line[:start] + private(line[start:])
 
 
 def _mark_context(text: str) -> str:

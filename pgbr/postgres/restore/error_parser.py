@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from pgbr.postgres.client.quoted_values import has_public_details, mark_tool_line
+from pgbr.postgres.client.quoted_values import RAISED, has_public_details, mark_tool_line
 from pgbr.postgres.client.server_errors import ERROR_SEVERITY, SEVERITY, ErrorFacts
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
@@ -78,6 +78,8 @@ class RestoreErrors:
             if self._in_first:
                 detail = match[1].rstrip(".")
                 self._add(f" ({detail if self._has_public_details else private(detail)})")
+        elif RAISED.match(line) and self._in_first and self._has_public_details:
+            self.first[-1] = private(self.first[-1])
         elif self._pending and line.strip() and not PROGRESS.match(line):
             self._pending -= 1
             # Unless it starts like an error, it may be a further line of another worker's message.

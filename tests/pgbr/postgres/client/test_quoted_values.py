@@ -8,6 +8,7 @@ import pytest
 from pgbr.logs import JsonFormatter, KeyValueFormatter
 from pgbr.postgres.client.quoted_values import mark_error, mark_tool_log
 from pgbr.postgres.dumpfiles.script.errors import statement_head
+from pgbr.postgres.restore.error_parser import RestoreErrors
 from pgbr.util.private_text import hide, private, reveal, shorten
 
 TABLE = "CREATE TEMPORARY TABLE t (a text UNIQUE, b int NOT NULL DEFAULT 1); INSERT INTO t VALUES ('zzz');"
@@ -84,6 +85,26 @@ def test_tool_log_keeps_only_the_lines_that_are_known_to_have_no_values():
 def test_everyday_error_of_a_tool_stays_whole(message):
     line = f"pg_restore: error: could not execute query: ERROR:  {message}"
     assert mark_tool_log(line) == line
+
+
+@pytest.mark.parametrize("details", [[], ["DETAIL:  Ask zzz.", "HINT:  Or zzz."]])
+@pytest.mark.parametrize("message", ['user mapping not found for "zzz"', "permission denied for zzz"])
+def test_function_that_raises_the_words_of_postgresql_loses_its_values(message, details):
+    lines = [
+        f'pg_restore: error: COPY failed for table "t": ERROR:  {message}',
+        *details,
+        "CONTEXT:  PL/pgSQL function known(text) line 1 at RAISE",
+        'pg_restore: error: could not execute query: ERROR:  role "web" does not exist',
+    ]
+    errors = RestoreErrors()
+    for line in lines:
+        errors.feed(line)
+    log = mark_tool_log("\n".join(lines))
+    assert hide(log).startswith('pg_restore: error: COPY failed for table "t": ERROR:  [hidden]\n')
+    for marked in (log, mark_tool_log(log), " ".join(errors.first)):
+        assert "zzz" not in hide(marked)
+        assert 'role "web" does not exist' in hide(marked)
+        assert message in reveal(marked)
 
 
 def test_own_error_that_resembles_a_missing_user_mapping_loses_its_value():
