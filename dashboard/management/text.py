@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
@@ -11,14 +12,19 @@ from pgbr.logs import escape_controls
 from pgbr.util.private_text import reveal
 from pgbr.util.text import format_bytes, format_duration
 
+# An apostrophe within a word starts no quotation.
+QUOTATION_OR_SPACE = re.compile(r"""((?<!\w)'[^'\n]*'|"[^"\n]*")|\s+""")
+
 
 def printable(text: str) -> str:
     """Return `text` as one line with control characters escaped.
 
     Untrusted names and error messages must not be able to control the terminal. Only a refusal of the user's
-    own request still has private parts, which are shown.
+    own request still has private parts, which are shown. Quoted spaces stay, because users paste advised
+    statements and commands.
     """
-    return escape_controls(" ".join(reveal(text).split()))
+    line = QUOTATION_OR_SPACE.sub(lambda found: found[1] or " ", reveal(text))
+    return escape_controls(line.strip())
 
 
 def format_json(value: Mapping[str, Any]) -> str:

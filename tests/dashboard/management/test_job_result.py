@@ -50,6 +50,15 @@ def test_result_of_an_unsuccessful_job_has_its_warnings(user: User, status: str)
     assert lines == [f"{status}: Stopped.", "  warning: Use two steps."]
 
 
+def test_advised_statement_keeps_the_spaces_in_its_literals_and_names(user):
+    check = """CHECK ("a  b" NOT IN ('x  y', 'it''s  z'));"""
+    warning = f"Restore the table's rows.  Then run:\n  {check}"
+    row = RestoreJob.objects.create(
+        user=user, status="failed", completed_at=timezone.now(), warnings=[warning]
+    )
+    assert format_result(listing.find_job(user, row.id)).endswith(f"the table's rows. Then run: {check}")
+
+
 def test_backup_result_output_shows_the_anomaly_without_control_characters(user: User) -> None:
     row = BackupJob.objects.create(
         user=user, status="completed", completed_at=timezone.now(), storage_key="k", size=1, sha256="0" * 64,
