@@ -85,6 +85,17 @@ def test_question_shows_the_key_of_a_row_that_has_only_the_title_of_its_parent(r
 
 
 @pytest.mark.slow
+def test_question_shows_the_end_of_a_long_key(reader):
+    shop = reader.repairs.start(f"""{SHOP};
+        CREATE TABLE orders (organization_id uuid, order_id int, product int REFERENCES products, total int,
+            PRIMARY KEY (organization_id, order_id));
+        INSERT INTO orders SELECT md5('')::uuid, n, 1, 10 FROM generate_series(7001, 7002) n""")
+    mistake = shop.commit("UPDATE orders SET total = 0")
+    shop.run("UPDATE orders SET total = 5 WHERE order_id = 7002")
+    assert "order_id 7002 10 0 5" in plain(questions(reader.preview(mistake))["total"])
+
+
+@pytest.mark.slow
 def test_restoring_and_adjusting_are_previewed_and_leave_the_rows_of_a_third_question_open(reader):
     page = preview_after(
         reader,
