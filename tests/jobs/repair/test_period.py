@@ -248,3 +248,12 @@ def test_period_refuses_a_table_without_a_column_to_compare(make_live, columns):
     assert "public.marks has no column that both states share" in error
     repair(live, "--until=now", "--table", "parts")
     assert live.ask("SELECT id FROM parts ORDER BY id") == [1, 2]
+
+
+def test_period_refuses_a_table_that_had_no_column_at_its_end(make_live):
+    live = make_live("CREATE TABLE marks (code text); INSERT INTO marks VALUES ('a')")
+    live.run("ALTER TABLE marks DROP code")
+    period = until(live)
+    live.run("ALTER TABLE marks ADD code text")
+
+    assert "no column that both states share" in refusal(live, "--table=marks", period)

@@ -107,7 +107,7 @@ class _Planner:
         old_columns.refuse_likely_renames(live, self._selection.columns)
         old, later = old_columns.of(live), self._later_columns(keys[0])
         later_renamed = old_columns.renamed_in(later, live) if later else {}
-        shared = self._shared_columns(live, old, with_names(later, later_renamed))
+        shared = self._shared_columns(live, old, later and with_names(later, later_renamed))
         plan.require_key_among(live, shared)
         if not shared:
             raise JobFailed(
@@ -129,10 +129,10 @@ class _Planner:
         data = self._earlier.data(keys)
         return ComparedTable(live, data, old, types, changes, old_columns.renamed(live), later_renamed)
 
-    def _later_columns(self, key: RelationKey) -> list[DeclaredColumn]:
-        """Return a table's columns in the later state, or [] if no dump has them."""
+    def _later_columns(self, key: RelationKey) -> list[DeclaredColumn] | None:
+        """Return a table's columns in the later state, or None if no dump has the table."""
         if self._later is None or key not in self._later.definitions:
-            return []
+            return None
         return columns_of(self._later.toc, self._later.definitions[key])
 
     def _find_later_parts(self, keys: list[RelationKey]) -> list[RelationKey]:
@@ -174,11 +174,11 @@ class _Planner:
             raise JobFailed(f"The backups may have left out {format_names(absent)}. {OTHER_TABLES}")
 
     def _shared_columns(
-        self, live: Description, old: list[DeclaredColumn], later: list[DeclaredColumn]
+        self, live: Description, old: list[DeclaredColumn], later: list[DeclaredColumn] | None
     ) -> dict[str, DeclaredColumn]:
         """Return the columns that have values in both states and in the live table."""
         names = {column.name for column in live.columns if not column.generated}
-        if later:
+        if later is not None:
             names &= {column.name for column in later if not column.generated}
         stored = {column.name: column for column in old if not column.generated}
         if gone := stored.keys() - names:
