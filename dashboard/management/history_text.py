@@ -77,7 +77,7 @@ def format_coverage(result: StoredHistory, *, unfolded: bool = True) -> Iterator
             yield "The text is not a pattern, and quotes are part of it. Try one word."
         else:
             yield "A value must match exactly. Without `--where`, the changes to all rows are listed."
-        yield "Other times were not read. An earlier `--since` can reach the start of the recovery window."
+        yield "Other times were not read. An earlier `--since` helps only within the recovery window."
     yield from _format_gaps(history.gaps, unfolded=unfolded)
     for note in history.notes:
         yield f"note: {printable(note)}"
