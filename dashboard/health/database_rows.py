@@ -14,7 +14,6 @@ from uuid import UUID
 from django.db.models import (
     BooleanField,
     Case,
-    Exists,
     ExpressionWrapper,
     F,
     Func,
@@ -35,13 +34,11 @@ from dashboard.health.schedule_summaries import ScheduleSummary, summarize_by_da
 from jobs.access.roles import owner_label
 from jobs.alarms.incidents import Incident
 from jobs.alarms.recent import recent_incidents
-from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
+from jobs.catalog.backup_queries import damage_error, drilled_backups, finished_backups, good_backups
 from jobs.catalog.compiled_columns import compiled_columns
-from jobs.catalog.usable_copies import not_lost, surviving_copies
-from jobs.models import BackupCopy, BackupJob, Database
+from jobs.models import BackupJob, Database
 from jobs.models.history import DrillOutcome, Status
 from jobs.models.scope_queries import has_data, preferred_value
-from jobs.models.storage import CopyState
 from pgbr.postgres.dump.scope import Scope as DumpScope
 from pgbr.postgres.dump.scope import scope_of
 from pgbr.util.text import format_age
@@ -256,7 +253,7 @@ def _backup_columns() -> dict[str, Any]:
     """
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     runs = finished_backups(of_this)
-    completed = runs.filter(status=Status.COMPLETED, trashed_at=None).alias(damage=_damage_error())
+    completed = runs.filter(status=Status.COMPLETED, trashed_at=None).alias(damage=damage_error())
     if_damaged = _json_if(Q(damage__gt=""), error="damage")
     if_drill_failed = _json_if(Q(proof=DrillOutcome.FAILED))
     return {
@@ -269,18 +266,6 @@ def _backup_columns() -> dict[str, Any]:
         "last_damaged": _newest(completed, if_damaged),
         "is_target": is_only_target(),
     }
-
-
-def _damage_error() -> Subquery:
-    """Return a subquery for the error of a backup's damaged copy, or NULL if any copy is intact.
-
-    A copy counts as damaged only if it was once intact.
-    """
-    intact = surviving_copies().filter(backup=OuterRef("backup"))
-    were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
-    return Subquery(
-        were_good.filter(not_lost(), state=CopyState.FAILED).order_by("error").values("error")[:1]
-    )
 
 
 def _newest(rows: QuerySet[BackupJob], summary: Func | Case) -> Subquery:

@@ -1,20 +1,38 @@
-"""Queries for successful, drilled and finished backups."""
+"""Queries for successful, damaged, drilled and finished backups."""
 
 from __future__ import annotations
 
 from datetime import datetime
 
-from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models import Exists, OuterRef, QuerySet, Subquery
 
-from jobs.catalog.usable_copies import has_survivor
-from jobs.models import BackupJob, Database
+from jobs.catalog.usable_copies import has_survivor, not_lost, surviving_copies
+from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Status
 from jobs.models.scope_queries import preferred_value
+from jobs.models.storage import CopyState
 
 
 def good_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
     """Filter backups to those that completed, have an intact copy that counts and are not in the trash."""
     return rows.filter(has_survivor(), status=Status.COMPLETED, trashed_at=None)
+
+
+def damage_error() -> Subquery:
+    """Return a subquery for the error of a backup's damaged copy, or NULL if any copy is intact.
+
+    A copy counts as damaged only if it was once intact.
+    """
+    intact = surviving_copies().filter(backup=OuterRef("backup"))
+    were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
+    return Subquery(
+        were_good.filter(not_lost(), state=CopyState.FAILED).order_by("error").values("error")[:1]
+    )
+
+
+def damaged_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
+    """Filter backups to those that would be good if their files were not corrupt or missing."""
+    return rows.alias(damage=damage_error()).filter(damage__gt="", status=Status.COMPLETED, trashed_at=None)
 
 
 def drilled_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:

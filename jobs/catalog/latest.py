@@ -8,12 +8,14 @@ from django.contrib.auth.models import User
 from django.db.models import Q, QuerySet
 
 from jobs.access.roles import visible_to
+from jobs.catalog.backup_queries import damaged_backups
 from jobs.catalog.usable_copies import UNCOUNTED, has_survivor
-from jobs.errors import NotFound
+from jobs.errors import Conflict, NotFound
 from jobs.models import BackupJob
 from jobs.models.history import BASE_BACKUPS, Status
-from jobs.models.scope_queries import explain_choice, preferred
+from jobs.models.scope_queries import covers, explain_choice, preferred
 from jobs.models.storage import CopyState
+from pgbr.postgres.dump.scope import Coverage
 
 LATEST_PREFIX = "latest:"
 
@@ -21,13 +23,15 @@ LATEST_PREFIX = "latest:"
 def choose_backup(user: User, reference: str, by_id: Callable[[str], BackupJob]) -> tuple[BackupJob, str]:
     """Return the backup to restore and a note about its scope ("" if there is nothing to note).
 
-    `latest:NAME` is the newest full backup. `by_id` finds any other reference. Raises `NotFound`.
+    `latest:NAME` is the newest full backup. `by_id` finds any other reference. Raises `NotFound`, or
+    `Conflict` if that backup is damaged.
     """
     if reference.startswith(LATEST_PREFIX):
         name = reference.removeprefix(LATEST_PREFIX)
-        newest = newest_backup(user, name)
+        newest = _newest_intact(user, name)
         stored = _stored_backups(user, name).filter(user_id=newest.user_id)
         backup = preferred(stored.filter(has_survivor())) or newest
+        _refuse_fallback(name, backup, backup.scope.coverage)
         note = explain_choice(backup, newest)
         if stored.first() != newest:
             note = f"Newer backups are {UNCOUNTED}. {note}".strip()
@@ -39,7 +43,28 @@ def choose_backup(user: User, reference: str, by_id: Callable[[str], BackupJob])
 
 
 def newest_backup(user: User, name: str) -> BackupJob:
-    """Return the newest valid backup of any scope of the database called `name`. Raise `NotFound`."""
+    """Return the newest backup of any scope of the database called `name`. Raise `NotFound` or `Conflict`."""
+    newest = _newest_intact(user, name)
+    _refuse_fallback(name, newest, Coverage.NO_DATA)
+    return newest
+
+
+def skipped_damage(name: str, chosen: BackupJob, coverage: Coverage) -> str:
+    """Return a sentence about a damaged backup with this coverage that is newer than `chosen`, or ""."""
+    newer = BackupJob.objects.filter(
+        _of_database(name), covers(coverage), user_id=chosen.user_id, completed_at__gt=chosen.completed_at
+    )
+    damaged = damaged_backups(newer).order_by("-completed_at").values_list("pk", flat=True).first()
+    return f"A newer backup of {name} ({damaged}) has no intact copy." if damaged else ""
+
+
+def _refuse_fallback(name: str, chosen: BackupJob, coverage: Coverage) -> None:
+    """An older backup has older data, so only the user may choose it in place of the newest."""
+    if damage := skipped_damage(name, chosen, coverage):
+        raise Conflict(f"{damage} To use the older backup that is intact, give its ID: {chosen.pk}.")
+
+
+def _newest_intact(user: User, name: str) -> BackupJob:
     stored = _stored_backups(user, name)
     if newest := stored.filter(has_survivor()).first():
         return newest
@@ -54,8 +79,12 @@ def _stored_backups(user: User, name: str) -> QuerySet[BackupJob]:
     database are still found under its former name.
     """
     good = BackupJob.objects.filter(
-        ~BASE_BACKUPS, status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
+        _of_database(name), status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
     ).order_by("-completed_at")
-    named = visible_to(user, good).filter(Q(database__name=name) | Q(database=None, database_name=name))
+    named = visible_to(user, good)
     own = named.filter(user=user)
     return own if own.exists() else named
+
+
+def _of_database(name: str) -> Q:
+    return ~BASE_BACKUPS & (Q(database__name=name) | Q(database=None, database_name=name))

@@ -13,6 +13,7 @@ from dashboard.management.arguments import add_database_filter, require_text
 from dashboard.management.base import Refused, UserCommand
 from jobs import services
 from jobs.catalog import trash
+from jobs.catalog.backup_queries import damaged_backups
 from jobs.catalog.expiry import clean_label
 from jobs.catalog.open_alerts import OpenAlerts
 from jobs.catalog.search import matching_backups
@@ -54,9 +55,13 @@ class Command(UserCommand):
             self.print_line("No backups found.")
 
     def _print_table(self, backups: list[BackupJob], alerts: OpenAlerts) -> None:
+        listed = BackupJob.objects.filter(id__in=[backup.id for backup in backups])
+        damaged = set(damaged_backups(listed).values_list("id", flat=True))
         rows, shown = [], []
         for backup in backups:
             cells = _cells(backup)
+            if backup.id in damaged:
+                cells[-1] += " (no intact copy)"
             if alert := alerts.of(backup):
                 cells[-1] += " (anomaly alert)"
                 shown.append(alert)

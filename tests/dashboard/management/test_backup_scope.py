@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
+from django.contrib.messages import get_messages
+from django.urls import reverse
 from django.utils import timezone
 
 from dashboard.management.arguments import backup_to_restore
 from jobs.access.secrets import encrypt
+from jobs.catalog.copies import mark_corrupt
 from jobs.models import BackupJob, Database, QueuedJob
 from tests.dashboard.management.conftest import Call
 from tests.dashboard.management.helpers import a_backup
@@ -83,3 +86,54 @@ def test_a_drill_on_another_server_is_listed_as_a_drill_of_its_backup(call: Call
     assert (job["queue"], job["kind"], job["target_database"]) == ("restore", "drill", None)
     (line,) = call("list_jobs", "--queue", "restore").out.splitlines()[1:]
     assert line.split()[1:4] == ["drill", "queued", "shop"]
+
+
+def damage(row):
+    row.copies.update(completed_at=row.completed_at)
+    mark_corrupt(row.copies.get().pk, "checksum mismatch")
+    return row
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("enqueue_restore", "latest:shop", "--into", "shop", "--yes"),
+        ("enqueue_repair", "shop", "--from", "latest", "--table", "orders", "--preview"),
+        ("download_backup", "latest:shop"),
+        ("drill", "latest:shop"),
+        ("verify", "latest:shop"),
+        ("pin_backup", "latest:shop"),
+    ],
+    ids=lambda arguments: arguments[0],
+)
+def test_latest_is_refused_if_the_newest_backup_is_damaged(call, shop, arguments):
+    intact, damaged = backup(shop, hours_ago=5), damage(backup(shop, hours_ago=2))
+    said = call(*arguments)
+    assert (said.code, QueuedJob.objects.exists()) == (2, False)
+    assert f"({damaged.pk}) has no intact copy" in said.err
+    assert f"give its ID: {intact.pk}" in said.err
+    assert backup_to_restore(shop.user, str(intact.pk)) == (intact, "")
+
+
+def test_latest_ignores_a_damaged_backup_that_it_would_not_have_chosen(shop):
+    damage(backup(shop, hours_ago=9))
+    full = backup(shop, hours_ago=5)
+    damage(backup(shop, hours_ago=3, schema_only=True))
+    BackupJob.objects.filter(pk=damage(backup(shop, hours_ago=2)).pk).update(trashed_at=timezone.now())
+    assert backup_to_restore(shop.user, "latest:shop") == (full, "")
+
+
+def test_list_marks_a_damaged_backup(call, shop):
+    intact, damaged = backup(shop, hours_ago=5), damage(backup(shop, hours_ago=2))
+    lines = {line.split()[0]: line for line in call("list_backups").out.splitlines()}
+    assert lines[str(damaged.pk)].endswith("full (no intact copy)")
+    assert lines[str(intact.pk)].endswith("full")
+
+
+def test_restore_button_says_that_it_skips_a_damaged_backup(client, shop):
+    intact, damaged = backup(shop, hours_ago=5), damage(backup(shop, hours_ago=2))
+    client.force_login(shop.user)
+    response = client.get(reverse("admin:jobs_database_restore", args=[shop.pk]))
+    assert str(intact.pk) in response.url
+    (message,) = get_messages(response.wsgi_request)
+    assert f"({damaged.pk}) has no intact copy" in str(message)
