@@ -12,6 +12,7 @@ from jobs.access.roles import visible_to
 from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
 from jobs.catalog.backup_queries import good_backups, taken_at
+from jobs.catalog.latest import skipped_damage
 from jobs.catalog.open_alerts import OpenAlerts
 from jobs.connections.conninfo import server_facts
 from jobs.guide.counts import LiveCounts, Loss, find_losses, read_live_counts, read_live_tables
@@ -27,6 +28,7 @@ from jobs.runtime.request_limits import TooManyRequests, inspection_limit
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dump.missing_rows import MissingRows
+from pgbr.postgres.dump.scope import Coverage
 
 MAX_BACKUPS = 30
 
@@ -85,6 +87,12 @@ class Evidence:
             good_backups(visible_to(self.by, own)).filter(has_data()).defer("log").order_by("-completed_at")
         )
         return sorted({*rows[:MAX_BACKUPS], *rows.filter(is_full())[:1]}, key=taken_at, reverse=True)
+
+    @cached_property
+    def skipped_damage(self) -> str:
+        """A sentence about a damaged dump that is newer than the best of `backups`, or ""."""
+        backups = [each for each in self.backups if each.scope.is_full] or self.backups
+        return skipped_damage(self.database.name, backups[0], Coverage.SOME_DATA) if backups else ""
 
     @cached_property
     def archives(self) -> list[BackupJob]:

@@ -113,7 +113,8 @@ class _Planner:
     def _dump(self, backup: BackupJob) -> Proposal:
         until, is_newest = taken_at(backup), backup == self.evidence.backups[0]
         warnings = self._damage_warnings(backup)
-        title = "The newest backup" if is_newest else "An earlier backup"
+        newest = "The newest intact backup" if self.evidence.skipped_damage else "The newest backup"
+        title = newest if is_newest else "An earlier backup"
         later_losses = [each for each in self.losses if each.backup == backup]
         if later_losses:
             title = f"The last backup before this loss: {later_losses[0]}"

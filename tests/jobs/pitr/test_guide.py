@@ -443,3 +443,13 @@ def test_proposals_mention_unlogged_tables_only_if_there_may_be_some(shop, serve
     relations = {"logged_since": {NAME: ago(90).isoformat()}}
     CatalogNames.objects.create(server=server, database_oid=16384, database_name=NAME, relations=relations)
     assert "Unlogged tables" not in root.get(guide(shop, "copy")).text
+
+
+@pytest.mark.parametrize("what", ["database", "server", "copy", "table", "rows"])
+def test_guide_says_that_a_newer_backup_is_damaged(shop, what):
+    dump(shop, 1500, orders=50)
+    damaged = dump(shop, 60, orders=50)
+    damaged.copies.update(state="failed", error="checksum mismatch", completed_at=damaged.completed_at)
+    page = browser(shop.user).get(guide(shop, what), follow=True).text
+    assert f"({damaged.pk}) has no intact copy" in page
+    assert "The newest backup" not in page
