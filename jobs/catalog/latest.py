@@ -83,7 +83,8 @@ def _stored_backups(user: User, name: str) -> QuerySet[BackupJob]:
     ).order_by("-completed_at")
     named = visible_to(user, good)
     own = named.filter(user=user)
-    return own if own.exists() else named
+    own_damaged = damaged_backups(BackupJob.objects.filter(_of_database(name), user=user))
+    return own if own.exists() or own_damaged.exists() else named
 
 
 def _of_database(name: str) -> Q:

@@ -14,6 +14,7 @@ from django.utils import timezone
 from dashboard.management.arguments import backup_to_restore
 from jobs.access.secrets import encrypt
 from jobs.catalog.copies import mark_corrupt
+from jobs.errors import NotFound
 from jobs.models import BackupJob, Database, QueuedJob
 from tests.dashboard.management.conftest import Call
 from tests.dashboard.management.helpers import a_backup
@@ -121,6 +122,14 @@ def test_latest_ignores_a_damaged_backup_that_it_would_not_have_chosen(shop):
     damage(backup(shop, hours_ago=3, schema_only=True))
     BackupJob.objects.filter(pk=damage(backup(shop, hours_ago=2)).pk).update(trashed_at=timezone.now())
     assert backup_to_restore(shop.user, "latest:shop") == (full, "")
+
+
+def test_latest_does_not_take_the_database_of_another_user_in_place_of_a_damaged_one(shop):
+    other = User.objects.create_user("other")
+    backup(Database.objects.create(user=other, name="shop", sealed_url=shop.sealed_url), hours_ago=1)
+    damage(backup(shop, hours_ago=2))
+    with pytest.raises(NotFound, match="no valid backup"):
+        backup_to_restore(shop.user, "latest:shop")
 
 
 def test_list_marks_a_damaged_backup(call, shop):
