@@ -13,7 +13,7 @@ from pgbr.util.private_text import reveal
 from pgbr.util.text import format_bytes, format_duration
 
 # An apostrophe within a word starts no quotation.
-QUOTATION_OR_SPACE = re.compile(r"""((?<!\w)'[^'\n]*'|"[^"\n]*")|\s+""")
+QUOTATION_OR_SPACE = re.compile(r"""((?<!\w)E?'[^'\n]*'|"[^"\n]*")|\s+""")
 
 
 def printable(text: str) -> str:

@@ -5,6 +5,8 @@ The remedy is always to restore the definitions first, and to run statements bef
 
 from __future__ import annotations
 
+import json
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -27,6 +29,7 @@ from pgbr.util.text import format_names, pluralize, quote_identifier
 RUNS_FUNCTIONS = frozenset({"TABLE", "INDEX", "MATERIALIZED VIEW"})
 # From this version on, PostgreSQL itself builds indexes and refreshes views with a restricted search_path.
 RESTRICTED_SINCE = 17
+NAME_OR_LITERAL = re.compile(r""""[^"]*"|'((?:[^']|'')*)'""")
 
 
 @dataclass(frozen=True)
@@ -149,8 +152,20 @@ def _lookups(toc: Toc, calls: FunctionCalls) -> Iterator[Obstacle]:
             [f"table {'.'.join(one.table)}" for one in early],
             "A check constraint reads another table, whose rows are loaded later.",
             [f"ALTER TABLE {_quote(one.table)} DROP CONSTRAINT {one.name};" for one in early],
-            [f"ALTER TABLE {_quote(one.table)} ADD {one.clause};" for one in early],
+            [f"ALTER TABLE {_quote(one.table)} ADD {_escape_literals(one.clause)};" for one in early],
         )
+
+
+def _escape_literals(sql: str) -> str:
+    """Escape the line breaks and tabs in literals, which would not survive being printed and pasted."""
+
+    def escape(found: re.Match[str]) -> str:
+        if found[1] is None or found[1].isprintable():
+            return found[0]
+        escaped = json.dumps(found[1])[1:-1]  # PostgreSQL understands all of JSON's escapes.
+        return f"E'{escaped}'"
+
+    return NAME_OR_LITERAL.sub(escape, sql)
 
 
 def _defines_function(toc: Toc, key: RelationKey) -> bool:

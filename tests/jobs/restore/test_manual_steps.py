@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from dashboard.management.text import printable
 from jobs.models import RestoreJob
 from tests import servers
 from tests.jobs.restore.cli import Cli, findings_text
@@ -38,6 +39,11 @@ HARMLESS = {
 }
 OBSTACLES = {
     "lookup that is loaded later": (17, LOOKUP.format(kinds="kinds"), "table public.My items"),
+    "lookup with white space in its literals": (
+        17,
+        LOOKUP.format(kinds="kinds").replace("END))", r"END AND kind::text NOT IN ('  ', E'\\ \n''  \t')))"),
+        "table public.My items",
+    ),
     "generated column": (
         16,
         UNQUALIFIED + "CREATE TABLE t (n int, m int GENERATED ALWAYS AS (large(n)) STORED);"
@@ -71,7 +77,7 @@ def test_advised_two_step_restore_works_when_a_function_makes_a_normal_restore_f
     forecast = f"The restore will probably fail on {name}."
     assert forecast in findings_text(cli.check(backup, target), "warn")
     cli.fails(backup, target)
-    said = RestoreJob.objects.get(status="failed").warnings
+    said = list(map(printable, RestoreJob.objects.get(status="failed").warnings))
     assert any(warning.startswith(forecast) for warning in said)
 
     restored = Place(server, target.name)
