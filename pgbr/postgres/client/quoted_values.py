@@ -25,6 +25,7 @@ SYNTAX_ERROR = "42601"  # It quotes the statement.
 # The source files of PL/pgSQL, PL/Perl, PL/Python and PL/Tcl. A function can raise any text and SQLSTATE.
 FUNCTION_SOURCES = ("pl_", "plperl", "plpy", "pltcl")
 SERVER_SEVERITIES = ("LOG", "FATAL", "PANIC")  # Such messages are about the server or the session.
+NOTICE_SEVERITIES = ("WARNING", "NOTICE", "INFO")  # A tool does not show whether a function sent them.
 
 _NAME = r'"[^"]{0,200}"'
 _TYPE = r"type [a-z][\w ]*"
@@ -71,7 +72,7 @@ _SERVER_MESSAGE = re.compile(rf"(?<!\S)({SEVERITY})")
 _LABEL = re.compile(r"(?:DETAIL|HINT|CONTEXT|QUERY|STATEMENT|Command was): +")
 _COPY_PLACE = re.compile(r"COPY [^\s,]+, line \d+(?:, column [^\s:]+)?:?")
 # A tool prints no SQLSTATE or source file. Only this later line tells a function's message from the server's.
-RAISED = re.compile(r"CONTEXT: +PL/pgSQL function .* at RAISE")
+RAISED = re.compile(r"CONTEXT: +PL/pgSQL function .* at (?:RAISE|ASSERT)")
 _OMITTED = re.compile(r"… \w+ lines omitted …")
 
 
@@ -92,12 +93,14 @@ def mark_tool_line(line: str) -> str:
     # No function can end a session with its own words, and a login is refused before any row is read.
     if found[1].startswith(SERVER_SEVERITIES) or "connection to " in start:
         return line
-    return start + mark_message(message)
+    return start + (private(message) if found[1].startswith(NOTICE_SEVERITIES) else mark_message(message))
 
 
-def has_public_details(line: str) -> bool:
-    """Return whether a tool's line ends with a server's message whose details and hints name only objects."""
-    return bool(ABOUT_OBJECTS.fullmatch(_SERVER_MESSAGE.split(line, maxsplit=1)[-1]))
+def public_message(line: str) -> str:
+    """Return the message that ends a tool's line if it and its details name only objects, or ""."""
+    *before, message = _SERVER_MESSAGE.split(line, maxsplit=1)
+    is_notice = bool(before) and before[-1].startswith(NOTICE_SEVERITIES)
+    return message if ABOUT_OBJECTS.fullmatch(message) and not is_notice else ""
 
 
 def mark_tool_log(log: str) -> str:
@@ -116,7 +119,7 @@ def mark_tool_log(log: str) -> str:
             in_message, details_are_public = True, False
         elif _OWN_LINE.match(line) or not (in_message or _LABEL.match(line)):
             in_message = bool(_SERVER_MESSAGE.search(line))
-            details_are_public = has_public_details(line) or line.startswith(SERVER_SEVERITIES)
+            details_are_public = bool(public_message(line)) or line.startswith(SERVER_SEVERITIES)
             public_from = len(lines) if in_message and details_are_public else None
             line = mark_tool_line(line)
         elif not (details_are_public and line.startswith(("DETAIL:", "HINT:"))):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from pgbr.postgres.client.quoted_values import RAISED, has_public_details, mark_tool_line
+from pgbr.postgres.client.quoted_values import RAISED, mark_tool_line, public_message
 from pgbr.postgres.client.server_errors import ERROR_SEVERITY, SEVERITY, ErrorFacts
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
@@ -50,7 +50,7 @@ class RestoreErrors:
         self._max_errors = max_errors
         self._object = ""
         self._in_first = False
-        self._has_public_details = False  # of the latest error
+        self._public_message = ""  # that of the latest error, if it names only objects
         self._pending = 0  # errors whose text has not arrived yet
         self.count = 0
         self.first: list[str] = []
@@ -77,9 +77,11 @@ class RestoreErrors:
         elif match := DETAIL.match(line):
             if self._in_first:
                 detail = match[1].rstrip(".")
-                self._add(f" ({detail if self._has_public_details else private(detail)})")
-        elif RAISED.match(line) and self._in_first and self._has_public_details:
-            self.first[-1] = private(self.first[-1])
+                self._add(f" ({detail if self._public_message else private(detail)})")
+        elif RAISED.match(line) and self._in_first and self._public_message:
+            text = self.first[-1]
+            start = max(text.find(self._public_message), 0)  # A long message was cut.
+            self.first[-1] = text[:start] + private(text[start:])
         elif self._pending and line.strip() and not PROGRESS.match(line):
             self._pending -= 1
             # Unless it starts like an error, it may be a further line of another worker's message.
@@ -116,7 +118,7 @@ class RestoreErrors:
         if self._in_first:
             prefix = f"{self._object}: " if self._object and SERVER_ERROR.match(text) else ""
             self.first.append("")
-            self._has_public_details = has_public_details(text)
+            self._public_message = public_message(text)
             self._add(prefix + NOISE.sub("", private(text) if is_private else mark_tool_line(text)))
 
     def _collect_facts(self, line: str) -> None:

@@ -89,11 +89,12 @@ def test_everyday_error_of_a_tool_stays_whole(message):
 
 @pytest.mark.parametrize("details", [[], ["DETAIL:  Ask zzz.", "HINT:  Or zzz."]])
 @pytest.mark.parametrize("message", ['user mapping not found for "zzz"', "permission denied for zzz"])
-def test_function_that_raises_the_words_of_postgresql_loses_its_values(message, details):
+@pytest.mark.parametrize("statement", ["RAISE", "ASSERT"])
+def test_function_that_raises_the_words_of_postgresql_loses_its_values(message, details, statement):
     lines = [
         f'pg_restore: error: COPY failed for table "t": ERROR:  {message}',
         *details,
-        "CONTEXT:  PL/pgSQL function known(text) line 1 at RAISE",
+        f"CONTEXT:  PL/pgSQL function known(text) line 1 at {statement}",
         'pg_restore: error: could not execute query: ERROR:  role "web" does not exist',
     ]
     errors = RestoreErrors()
@@ -104,7 +105,13 @@ def test_function_that_raises_the_words_of_postgresql_loses_its_values(message, 
     for marked in (log, mark_tool_log(log), " ".join(errors.first)):
         assert "zzz" not in hide(marked)
         assert 'role "web" does not exist' in hide(marked)
+        assert 'table "t"' in hide(marked)
         assert message in reveal(marked)
+
+
+def test_warning_in_the_words_of_postgresql_loses_its_values():
+    log = "pg_restore: WARNING:  role zzz does not exist\nDETAIL:  zzz"
+    assert hide(mark_tool_log(log)) == "pg_restore: WARNING:  [hidden]\nDETAIL:  [hidden]"
 
 
 def test_own_error_that_resembles_a_missing_user_mapping_loses_its_value():
