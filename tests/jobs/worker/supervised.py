@@ -27,8 +27,13 @@ def until_terminated(ready: Ready) -> None:
     signal.pause()
 
 
+def announce(identity, predecessor):
+    """Use one write. Unbuffered, `print` makes two, and the supervisor's log line can land between them."""
+    os.write(sys.stdout.fileno(), f"ALIVE {identity.name} after {predecessor}\n".encode())
+
+
 def steady(identity: ProcessIdentity, predecessor: str | None, ready: Ready) -> None:
-    print(f"ALIVE {identity.name} after {predecessor}", flush=True)
+    announce(identity, predecessor)
     until_terminated(ready)
 
 
@@ -39,7 +44,7 @@ def silent(identity: ProcessIdentity, predecessor: str | None, ready: Ready) -> 
 
 
 def crashing(identity: ProcessIdentity, predecessor: str | None, ready: Ready) -> None:
-    print(f"ALIVE {identity.name} after {predecessor}", flush=True)
+    announce(identity, predecessor)
     raise RuntimeError("as the test wants")
 
 
