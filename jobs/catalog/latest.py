@@ -49,7 +49,7 @@ def newest_backup(user: User, name: str) -> BackupJob:
     return newest
 
 
-def skipped_damage(name: str, chosen: BackupJob, coverage: Coverage) -> str:
+def describe_newer_damage(name: str, chosen: BackupJob, coverage: Coverage) -> str:
     """Return a sentence about a damaged backup with this coverage that is newer than `chosen`, or ""."""
     newer = BackupJob.objects.filter(
         _of_database(name), covers(coverage), user_id=chosen.user_id, completed_at__gt=chosen.completed_at
@@ -60,7 +60,7 @@ def skipped_damage(name: str, chosen: BackupJob, coverage: Coverage) -> str:
 
 def _refuse_fallback(name: str, chosen: BackupJob, coverage: Coverage) -> None:
     """An older backup has older data, so only the user may choose it in place of the newest."""
-    if damage := skipped_damage(name, chosen, coverage):
+    if damage := describe_newer_damage(name, chosen, coverage):
         raise Conflict(f"{damage} To use the older backup that is intact, give its ID: {chosen.pk}.")
 
 

@@ -58,8 +58,8 @@ def advise(database: Database, situation: Situation, *, by: User, incident: str 
             )
     if situation != Situation.SERVER and server_facts(target).get("in_recovery"):
         evidence.notes.append(f"{target.name} is on a standby. Add its primary, and select that in the form.")
-    if evidence.skipped_damage:
-        evidence.notes.append(f"{evidence.skipped_damage} It is not offered.")
+    if evidence.damage_note:
+        evidence.notes.append(f"{evidence.damage_note} It is not offered.")
     plan = for_tables if situation in (Situation.ROWS, Situation.TABLE) else for_database
     proposals = list(plan(evidence, situation, incident))
     if proposals and proposals[0].may_reuse_keys and not proposals[0].is_guess:

@@ -12,7 +12,7 @@ from jobs.access.roles import visible_to
 from jobs.alarms.bursts import in_bursts
 from jobs.alarms.incidents import Incident, find_incidents
 from jobs.catalog.backup_queries import good_backups, taken_at
-from jobs.catalog.latest import skipped_damage
+from jobs.catalog.latest import describe_newer_damage
 from jobs.catalog.open_alerts import OpenAlerts
 from jobs.connections.conninfo import server_facts
 from jobs.guide.counts import LiveCounts, Loss, find_losses, read_live_counts, read_live_tables
@@ -89,10 +89,15 @@ class Evidence:
         return sorted({*rows[:MAX_BACKUPS], *rows.filter(is_full())[:1]}, key=taken_at, reverse=True)
 
     @cached_property
-    def skipped_damage(self) -> str:
-        """A sentence about a damaged dump that is newer than the best of `backups`, or ""."""
-        backups = [each for each in self.backups if each.scope.is_full] or self.backups
-        return skipped_damage(self.database.name, backups[0], Coverage.SOME_DATA) if backups else ""
+    def fullest_backups(self) -> list[BackupJob]:
+        """The full ones among `backups`, or all of them if none is full."""
+        return [each for each in self.backups if each.scope.is_full] or self.backups
+
+    @cached_property
+    def damage_note(self) -> str:
+        """A sentence about a damaged dump that is newer than all `fullest_backups`, or ""."""
+        backups = self.fullest_backups
+        return describe_newer_damage(self.database.name, backups[0], Coverage.SOME_DATA) if backups else ""
 
     @cached_property
     def archives(self) -> list[BackupJob]:

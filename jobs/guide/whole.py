@@ -105,7 +105,7 @@ class _Planner:
 
     def _backups(self, limit: datetime | None) -> set[BackupJob]:
         """Return the newest backup, the best one for `limit`, and the last ones before recent losses."""
-        backups = [each for each in self.evidence.backups if each.scope.is_full] or self.evidence.backups
+        backups = self.evidence.fullest_backups
         best = sorted(backups, key=lambda each: _rank(self._dump(each), limit), reverse=True)
         before_losses = list(dict.fromkeys(each.backup for each in self.losses if each.backup in backups))
         return {*backups[:1], *best[:1], *before_losses[:2]}
@@ -113,7 +113,7 @@ class _Planner:
     def _dump(self, backup: BackupJob) -> Proposal:
         until, is_newest = taken_at(backup), backup == self.evidence.backups[0]
         warnings = self._damage_warnings(backup)
-        newest = "The newest intact backup" if self.evidence.skipped_damage else "The newest backup"
+        newest = "The newest intact backup" if self.evidence.damage_note else "The newest backup"
         title = newest if is_newest else "An earlier backup"
         later_losses = [each for each in self.losses if each.backup == backup]
         if later_losses:

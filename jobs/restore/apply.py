@@ -200,7 +200,11 @@ def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
 
 def _was_rejected(failure: JobFailed) -> bool:
     """Return whether the server refused a statement. pg_restore's own errors have empty facts."""
-    return any(facts and facts.message for facts in map(_server_facts, exception_chain(failure)))
+    for error in exception_chain(failure):
+        facts = _server_facts(error)
+        if facts and facts.message:
+            return True
+    return False
 
 
 def _server_facts(error: BaseException) -> ErrorFacts | None:

@@ -15,7 +15,7 @@ from dashboard.pages.common.base import OwnedAdmin, current_user
 from dashboard.pages.common.views import USER_ERRORS, render_page
 from jobs.access.audit import record_action
 from jobs.catalog.backup_queries import good_backups
-from jobs.catalog.latest import skipped_damage
+from jobs.catalog.latest import describe_newer_damage
 from jobs.catalog.storages import find_default_storage, lacks_default
 from jobs.databases import discovery
 from jobs.databases.registration import check_connection
@@ -71,7 +71,7 @@ def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase
     if newest is None:
         messages.error(request, f"{database.name} has no successful backup to restore.")
         return redirect("admin:jobs_database_overview", database.pk)
-    if damage := skipped_damage(database.name, newest, newest.scope.coverage):
+    if damage := describe_newer_damage(database.name, newest, newest.scope.coverage):
         messages.warning(request, f"{damage} This backup is older, so check its time.")
     query = "?check=1&mode=new" if request.GET.get("mode") == "new" else "?check=1"
     return redirect(reverse("admin:jobs_backupjob_restore", args=[newest.pk]) + query)
