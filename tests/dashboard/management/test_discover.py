@@ -77,7 +77,7 @@ def test_discover_all_adds_only_databases_that_the_role_can_connect_to(call: Cal
 
     assert said.code == 0
     assert f"{MARK}crm as main-{MARK}crm" in said.out
-    assert not Database.objects.filter(name__contains="locked").exists()
+    assert not Database.objects.filter(name__contains=f"{MARK}locked").exists()
 
 
 @pytest.mark.parametrize(
