@@ -126,7 +126,7 @@ def _losses(storages: QuerySet[Storage]) -> list[str]:
         lines.append(f"Backups of {pluralize(len(others), 'more database')} have no surviving copy.")
     if uploads := Upload.objects.filter(storage__in=storages).count():
         lines.append(f"{pluralize(uploads, 'upload')} can no longer be restored.")
-    return lines or ["Every backup has a surviving copy."]
+    return lines or ["No backup loses its last intact copy."]
 
 
 def declare_lost(storages: Sequence[Storage], *, by: User) -> list[str]:

@@ -21,18 +21,21 @@ def good_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
 def damage_error() -> Subquery:
     """Return a subquery for the error of a backup's damaged copy, or NULL if any copy is intact.
 
-    A copy counts as damaged only if it was once intact.
+    It skips the storages that were declared lost, because their problems need no further action.
     """
-    intact = surviving_copies().filter(backup=OuterRef("backup"))
-    were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
-    return Subquery(
-        were_good.filter(not_lost(), state=CopyState.FAILED).order_by("error").values("error")[:1]
-    )
+    return Subquery(_damaged_copies().filter(not_lost()).order_by("error").values("error")[:1])
 
 
 def damaged_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
     """Filter backups to those that would be good if their files were not corrupt or missing."""
-    return rows.alias(damage=damage_error()).filter(damage__gt="", status=Status.COMPLETED, trashed_at=None)
+    return rows.filter(Exists(_damaged_copies()), status=Status.COMPLETED, trashed_at=None)
+
+
+def _damaged_copies() -> QuerySet[BackupCopy]:
+    """Return the outer backup's failed copies that were once intact, unless another copy still is."""
+    intact = surviving_copies().filter(backup=OuterRef("backup"))
+    were_good = BackupCopy.objects.filter(backup=OuterRef("pk"), completed_at__isnull=False)
+    return were_good.filter(~Exists(intact), state=CopyState.FAILED)
 
 
 def drilled_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:

@@ -14,8 +14,8 @@ from django.utils import timezone
 from dashboard.management.arguments import backup_to_restore
 from jobs.access.secrets import encrypt
 from jobs.catalog.copies import mark_corrupt
-from jobs.errors import NotFound
-from jobs.models import BackupJob, Database, QueuedJob
+from jobs.errors import Conflict, NotFound
+from jobs.models import BackupJob, Database, QueuedJob, Storage
 from tests.dashboard.management.conftest import Call
 from tests.dashboard.management.helpers import a_backup
 
@@ -128,6 +128,22 @@ def test_latest_does_not_take_the_database_of_another_user_in_place_of_a_damaged
     other = User.objects.create_user("other")
     backup(Database.objects.create(user=other, name="shop", sealed_url=shop.sealed_url), hours_ago=1)
     damage(backup(shop, hours_ago=2))
+    with pytest.raises(NotFound, match="no valid backup"):
+        backup_to_restore(shop.user, "latest:shop")
+
+
+def test_a_backup_stays_damaged_after_its_storage_is_declared_lost(call, shop):
+    intact, damaged = backup(shop, hours_ago=5), damage(backup(shop, hours_ago=2))
+    damaged.copies.update(storage=Storage.objects.create(user=shop.user, name="broken"))
+
+    said = call("declare_lost", "broken", "--yes")
+
+    assert said.code == 0, said.err
+    assert "Every backup has" not in said.out + said.err
+    assert "(no intact copy)" in call("list_backups").out
+    with pytest.raises(Conflict, match=f"give its ID: {intact.pk}"):
+        backup_to_restore(shop.user, "latest:shop")
+    BackupJob.objects.filter(pk=intact.pk).update(user=User.objects.create_user("other"))
     with pytest.raises(NotFound, match="no valid backup"):
         backup_to_restore(shop.user, "latest:shop")
 
