@@ -21,6 +21,8 @@ DETAIL = re.compile(r"(?:DETAIL|HINT): +(.*)$")
 # Server errors belong to the most recently reported entry. All others are pg_restore's own.
 SERVER_ERROR = re.compile(rf"(?:could not execute query: +)?{SEVERITY}|COPY failed|error returned by PQ")
 SERVER_MESSAGE = re.compile(rf"(?<!\S){SEVERITY}")
+# A server's warning or notice. The details that follow it do not belong to the latest error.
+OTHER_MESSAGE = re.compile(PREFIX + rf"(?:warning: +)?{SEVERITY}")
 NOISE = re.compile(rf"could not execute query: +|{SERVER_MESSAGE.pattern}")
 COMMAND = "Command was: "
 # A parallel pg_restore reports this after a worker has exited, whether it failed or was killed.
@@ -86,7 +88,9 @@ class RestoreErrors:
             self._pending -= 1
             # Unless it starts like an error, it may be a further line of another worker's message.
             self._begin(line.strip(), is_private=not SERVER_ERROR.match(line.strip()))
-        if self.count == 1 and self.facts.message:
+        elif OTHER_MESSAGE.match(line):
+            self._in_first = False
+        if self.count == 1 and self._in_first and self.facts.message:
             self._collect_facts(line)
         self.complete &= bool(IGNORED.match(line)) or not line.strip()
 

@@ -114,6 +114,16 @@ def test_warning_in_the_words_of_postgresql_loses_its_values():
     assert hide(mark_tool_log(log)) == "pg_restore: WARNING:  [hidden]\nDETAIL:  [hidden]"
 
 
+@pytest.mark.parametrize("start", ["pg_restore: WARNING:  ", "pg_restore: WARNUNG:  ", "NOTICE:  "])
+def test_details_of_a_warning_do_not_join_the_error_before_it(start):
+    message = 'column "x" of relation "a" does not exist'
+    errors = RestoreErrors()
+    errors.feed(f"pg_restore: error: could not execute query: ERROR:  {message}")
+    for line in (f"{start}odd address", "DETAIL:  zzz", "HINT:  zzz"):
+        errors.feed(line)
+    assert (errors.first, errors.facts.detail) == ([message], "")
+
+
 def test_own_error_that_resembles_a_missing_user_mapping_loses_its_value():
     assert "zzz" not in hide(mark_tool_log("pg_restore: error: ERROR:  user mapping not found for zzz"))
 
