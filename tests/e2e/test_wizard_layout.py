@@ -6,9 +6,11 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 import pytest
+from django.template.loader import render_to_string
 from playwright.sync_api import Page, expect
 
 from jobs.models import BackupJob, Database
+from jobs.runtime.finding import Finding
 from tests.conftest import StartWorker
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.flows import PATIENCE, Server, backed_up, change_options, log_in, real_server, registered, shot
@@ -103,3 +105,13 @@ def test_the_migration_form_runs_in_the_same_order_with_few_fields(open_page: Op
         page.locator("#advanced > summary").click()
         page.get_by_label("New database:").check()
         expect(page.locator("[name=jobs]")).to_be_visible(timeout=PATIENCE)
+
+
+def test_an_advised_statement_keeps_the_spaces_in_its_literals(open_page, site):
+    statement = "ALTER TABLE t ADD CHECK (n !~~ '%  %');"
+    findings = [Finding("warning", "A check reads another table", remedy=statement)]
+    page = open_page(*SCREENS[0])
+    page.goto("/admin/login/")
+    html = render_to_string("common/findings.html", {"findings": findings, "labelled": ""})
+    page.locator("#content").evaluate("(content, html) => content.innerHTML = html", html)
+    assert page.locator(".remedy").inner_text() == statement
