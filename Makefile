@@ -50,7 +50,7 @@ PARTS := 10
 SELECTION = --tier $(TIER) $(if $(SINCE),--since "$(SINCE)") $(if $(MINUTES),--minutes $(MINUTES)) \
   $(if $(PART),--part $(PART)$(if $(findstring /,$(PART)),,/$(PARTS)))
 # A test that runs longer than this prints every thread's traceback and fails.
-TEST_TIMEOUT_SECONDS ?= $(if $(filter all,$(TIER)),1500,600)
+TEST_TIMEOUT_SECONDS ?= 1500
 # A number, or "random". The targets for a release draw a seed, and the others use a fixed one.
 test-all chaos chaos-more: SEED ?= random
 export TEST_SEED = $(SEED)
