@@ -6,7 +6,7 @@ from datetime import datetime
 
 from django.db.models import Exists, OuterRef, QuerySet, Subquery
 
-from jobs.catalog.usable_copies import has_survivor, not_lost, surviving_copies
+from jobs.catalog.usable_copies import has_survivor, not_lost, only_in, surviving_copies, uncounted_storages
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Status
 from jobs.models.scope_queries import preferred_value
@@ -29,6 +29,12 @@ def damage_error() -> Subquery:
 def damaged_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
     """Filter backups to those that would be good if their files were not corrupt or missing."""
     return rows.filter(Exists(_damaged_copies()), status=Status.COMPLETED, trashed_at=None)
+
+
+def unseen_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
+    """Filter backups to those that would be good if a worker had run on their host within a day."""
+    unseen = uncounted_storages().filter(lost_at=None)
+    return rows.filter(only_in(unseen), status=Status.COMPLETED, trashed_at=None)
 
 
 def _damaged_copies() -> QuerySet[BackupCopy]:

@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from django.db.models import Q, QuerySet
 
 from jobs.access.roles import visible_to
-from jobs.catalog.backup_queries import damaged_backups
+from jobs.catalog.backup_queries import damaged_backups, unseen_backups
 from jobs.catalog.usable_copies import UNCOUNTED, has_survivor
 from jobs.errors import Conflict, NotFound
 from jobs.models import BackupJob
@@ -24,7 +24,7 @@ def choose_backup(user: User, reference: str, by_id: Callable[[str], BackupJob])
     """Return the backup to restore and a note about its scope ("" if there is nothing to note).
 
     `latest:NAME` is the newest full backup. `by_id` finds any other reference. Raises `NotFound`, or
-    `Conflict` if that backup is damaged.
+    `Conflict` if that backup is damaged or only on an unseen host.
     """
     if reference.startswith(LATEST_PREFIX):
         name = reference.removeprefix(LATEST_PREFIX)
@@ -50,12 +50,18 @@ def newest_backup(user: User, name: str) -> BackupJob:
 
 
 def describe_newer_damage(name: str, chosen: BackupJob, coverage: Coverage) -> str:
-    """Return a sentence about a damaged backup with this coverage that is newer than `chosen`, or ""."""
+    """Return a sentence about an unusable backup with this coverage that is newer than `chosen`, or "".
+
+    An intact backup in a storage that is declared lost does not count: the user has said that it is gone.
+    """
     newer = BackupJob.objects.filter(
         _of_database(name), covers(coverage), user_id=chosen.user_id, completed_at__gt=chosen.completed_at
-    )
-    damaged = damaged_backups(newer).order_by("-completed_at").values_list("pk", flat=True).first()
-    return f"A newer backup of {name} ({damaged}) has no intact copy." if damaged else ""
+    ).order_by("-completed_at")
+    if damaged := damaged_backups(newer).values_list("pk", flat=True).first():
+        return f"A newer backup of {name} ({damaged}) has no intact copy."
+    if unseen := unseen_backups(newer).values_list("pk", flat=True).first():
+        return f"A newer backup of {name} ({unseen}) is only on a host unseen for a day."
+    return ""
 
 
 def _refuse_fallback(name: str, chosen: BackupJob, coverage: Coverage) -> None:

@@ -29,7 +29,16 @@ from jobs.catalog.expiry import trash_expired
 from jobs.catalog.storages import default_storage
 from jobs.catalog.sweep.task import sweep_due
 from jobs.catalog.uploads.store import receive_upload
-from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, LastingTrouble, Storage, WorkerProcess
+from jobs.models import (
+    ActivityEvent,
+    BackupCopy,
+    BackupJob,
+    Database,
+    LastingTrouble,
+    RestoreJob,
+    Storage,
+    WorkerProcess,
+)
 from jobs.runtime.host_identity import home_name
 from pgbr.crypto import age
 from pgbr.storage.base import StoreError
@@ -144,7 +153,33 @@ def test_an_expiring_backup_is_kept_if_its_successor_is_on_an_unseen_host(
     record_sightings()
     trash_expired()
     assert BackupJob.objects.get(pk=older.pk).trashed_at is None
-    assert call("download_backup", "latest:shop", "--output", str(tmp_path / "out")).code == 0
+    assert call("download_backup", str(older.pk), "--output", str(tmp_path / "out")).code == 0
+    assert (tmp_path / "out").read_bytes() == b"older"
+
+
+def test_latest_never_falls_back_from_an_unseen_host_until_it_is_declared_lost(
+    stored: MakeBackup, first: Storage, nas: Storage, superuser: User, call: Call, tmp_path: Path
+) -> None:
+    older = stored(b"older")
+    planned(older, nas)
+    assert copy_due() == 1
+    newer = stored(b"newer")
+    vanish(first, hours=25)
+    download = ["download_backup", "latest:shop", "--output", str(tmp_path / "out")]
+    for command in (
+        download,
+        ["enqueue_restore", "latest:shop", "--into", "shop", "--yes"],
+        ["pin_backup", "latest:shop"],
+    ):
+        refused = call(*command)
+        assert refused.code != 0
+        assert f"({newer.pk}) is only on a host unseen for a day" in refused.err
+        assert f"give its ID: {older.pk}" in refused.err
+    assert not RestoreJob.objects.exists()
+
+    assert call("declare_lost", "--host", "alpha", "--yes").code == 0
+    accepted = call(*download)
+    assert (accepted.code, "Newer backups are only in storages" in accepted.err) == (0, True)
     assert (tmp_path / "out").read_bytes() == b"older"
 
 
