@@ -25,7 +25,8 @@ pytestmark = pytest.mark.slow
 DATABASES = ("database", "source", "target", "database_id", "database__id__exact")
 FRESH = re.compile(
     r'((csrfmiddlewaretoken|token)" value|data-live-seen|datetime|title)="[^"]*"'
-    r'|data-[a-z-]+="[\d.]+"|\d+ (second|minute)s?( ago)?|just now|\d+s\b|asked=[^"& ]*'
+    r'|data-[a-z-]+="[\d.]+"|\d+s\b|asked=[^"& ]*'
+    r"|(in )?\d+ (second|minute|hour|day|month|year)s?( ago)?|just now|in a moment"
     r"|\b\d+m( \d+s)?\b|(\d{4}-\d\d-\d\d )?\d\d:\d\d(:\d\d)?,? UTC"
 )
 
